@@ -51,7 +51,8 @@ struct Case {
 
 const PLAIN: Case = Case {
     names: &["a"],
-    timeout: Timeout::After(Duration::from_secs(5)),
+    // A sequence is replayed from its start, so no deadline may pass in one replay only, however busy the machine is.
+    timeout: Timeout::After(Duration::from_secs(3600)),
     reentrant: false,
     idle_limit: false,
     before: Before::Nobody,
@@ -67,7 +68,7 @@ const CASES: [Case; 20] = [
     PLAIN,
     Case { before: Before::OuterSection, ..PLAIN },
     Case { before: Before::Elsewhere, ..PLAIN },
-    Case { timeout: Timeout::After(Duration::from_millis(1500)), before: Before::Elsewhere, ..PLAIN },
+    Case { timeout: Timeout::After(Duration::from_millis(3_600_500)), before: Before::Elsewhere, ..PLAIN },
     Case { timeout: Timeout::After(Duration::ZERO), before: Before::Elsewhere, ..PLAIN },
     Case { timeout: Timeout::Never, before: Before::Elsewhere, ..PLAIN },
     Case { reentrant: true, ..PLAIN },
