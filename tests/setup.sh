@@ -124,6 +124,38 @@ installed_mysql() {
     [[ $version != *MariaDB* ]] && say "MySQL server: $mysqld"
 }
 
+# A release by its name in TEST_SERVER.
+need_release() { "need_${1%-*}_release" "$1"; }
+
+# An older MySQL, from conda-forge.
+need_mysql_release() {
+    local target package
+    target=$(target_folder)/$1 || return 1
+    case $1 in
+        mysql-5.7) package=mysql=5.7.20 ;;
+        mysql-8.0) package=mysql-server=8.0.33 ;;
+        mysql-8.4) package=mysql-server=8.4.2 ;;
+        *) fail "no package is known for $1" ;;
+    esac
+    has micromamba || [ -e "$target/bin/mysqld" ] || say "$1 needs micromamba"
+    [ -e "$target/bin/mysqld" ] || from_conda "$target" "$package" || return 1
+    say "MySQL server: $target/bin/mysqld"
+}
+
+# Installs the package $2 into the folder $1.
+from_conda() { has micromamba && micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"; }
+
+# Puts the program $1 on PATH. Further arguments are for `cargo install`, if its crate has another name. Building one takes
+# minutes, so it is kept in the user's cache, for all clones.
+need_tool() {
+    local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/$1
+    PATH=$folder/bin:$PATH
+    ! has "$1" || return 0
+    say "installing $1 into $folder"
+    if [ $# -gt 1 ]; then shift; elif from_conda "$folder" "$1" >/dev/null 2>&1; then return; fi
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked --root "$folder" "$@"
+}
+
 # Another release of MariaDB than the system's, `mariadb-10.5` or `mariadb-11.8`: unpacked into a folder, as MySQL is.
 need_mariadb_release() {
     local target
@@ -253,7 +285,7 @@ install_packages() {
     has apt-get || fail "missing: $what. Without apt-get you must install it yourself; on Debian it would be: $*"
     update_package_lists
     say "installing $*"
-    as_root apt-get -qq install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" ||
+    as_root apt-get -qq install --yes --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" >/dev/null ||
         fail "missing: $what. apt-get can't install $*"
 }
 

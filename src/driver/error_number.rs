@@ -5,6 +5,7 @@ use diesel::result::{DatabaseErrorKind, Error};
 use super::{Driver, out_of_step::OutOfStep, retry::ask_again};
 use crate::statement::diagnostics::{ErrorNumber, GET_DIAGNOSTICS};
 
+pub(crate) const UNKNOWN_COLUMN: i32 = 1054;
 pub(crate) const DEADLOCK: i32 = 1213;
 
 /// Returns the number of `error`, with which the last statement of this session failed, if the server can still be asked. Call it right after

@@ -13,7 +13,10 @@ use super::{
     question::{ask, ask_privileged},
     version::version,
 };
-use crate::{driver::Driver, operator_error::OperatorError};
+use crate::{
+    driver::{Driver, error_number::UNKNOWN_COLUMN},
+    operator_error::OperatorError,
+};
 
 /// A session that holds a named lock or waits for one.
 #[derive(QueryableByName)]
@@ -33,28 +36,38 @@ pub(crate) struct Party {
 
 /// Returns holders and waiters, the waiters of each lock in their order.
 pub(crate) async fn parties<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
-    match version::<D, C>(conn).await?.is_mariadb() {
-        false => on_mysql::<D, C>(conn).await,
-        true => on_mariadb::<D, C>(conn).await,
+    let version = version::<D, C>(conn).await?;
+    if version.is_mariadb() {
+        return on_mariadb::<D, C>(conn).await;
     }
+    instrumented::<D, C>(conn).await?;
+    // In MySQL 8.0, only the old process list has the text of a prepared statement. But that list fails on some texts.
+    if version.into_string().starts_with("8.0") {
+        let join = "LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.PROCESSLIST_ID";
+        if let Ok(parties) = ask::<D, C, _>(conn, &mysql_query("COALESCE(t.PROCESSLIST_INFO, p.INFO)", join)).await {
+            return Ok(parties);
+        }
+    }
+    ask_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, &mysql_query("t.PROCESSLIST_INFO", "")).await
 }
 
-async fn on_mysql<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
+/// `info` is the expression for the text of a session's statement, and `join` adds the table that it needs.
+fn mysql_query(info: &str, join: &str) -> String {
     // A statement waits only in its last step, so the order of the statements' starts is the order of the queue. If the starts are not recorded
     // (consumer `events_statements_current`), there are only whole seconds.
-    const QUERY: &str = "
+    format!(
+        "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms,
                t.PROCESSLIST_ID AS connection_id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host,
-               t.PROCESSLIST_DB AS db, LEFT(t.PROCESSLIST_INFO, 1024) AS info, t.PROCESSLIST_TIME AS time
+               t.PROCESSLIST_DB AS db, LEFT({info}, 1024) AS info, t.PROCESSLIST_TIME AS time
         FROM performance_schema.metadata_locks l
         JOIN performance_schema.threads t ON t.THREAD_ID = l.OWNER_THREAD_ID
         LEFT JOIN performance_schema.events_statements_current s
             ON s.THREAD_ID = t.THREAD_ID AND s.NESTING_EVENT_LEVEL = 0
+        {join}
         WHERE l.OBJECT_TYPE = 'USER LEVEL LOCK'
-        ORDER BY s.TIMER_START, t.PROCESSLIST_TIME DESC, t.PROCESSLIST_ID";
-
-    instrumented::<D, C>(conn).await?;
-    ask_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, QUERY).await
+        ORDER BY s.TIMER_START, t.PROCESSLIST_TIME DESC, t.PROCESSLIST_ID"
+    )
 }
 
 /// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement. The plugin has the holders
@@ -85,7 +98,6 @@ async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, Operato
 }
 
 async fn by_the_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
-    const UNKNOWN_COLUMN: i32 = 1054;
     const UNKNOWN_TABLE: i32 = 1109;
 
     // Only some versions have the time. (The manual mentions it for none.)

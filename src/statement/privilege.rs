@@ -34,17 +34,20 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
     let Some(1142 | 1095 | 1227) = number else { return error.into() };
     let answer = ask::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
     let Some(account) = answer.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
-    let (what, right) = privilege.in_words(account.version.contains("MariaDB"));
+    let (what, right) = privilege.in_words(&account.version);
     OperatorError::Denied { what, grant: format!("GRANT {right} TO {}", account.quoted()), source: error }
 }
 
 impl Privilege {
-    fn in_words(self, mariadb: bool) -> (&'static str, &'static str) {
+    fn in_words(self, version: &str) -> (&'static str, &'static str) {
         match self {
             Self::PerformanceSchema => ("see the server's Performance Schema", "SELECT ON performance_schema.*"),
             Self::Process => ("see the sessions of others, which wait for named locks", "PROCESS ON *.*"),
             Self::ReplicaStatus => ("see what this server replicates from", "SLAVE MONITOR ON *.*"),
-            Self::Kill if mariadb => ("end a session of another account", "CONNECTION ADMIN ON *.*"),
+            Self::Kill if version.contains("MariaDB") => {
+                ("end a session of another account", "CONNECTION ADMIN ON *.*")
+            }
+            Self::Kill if version.starts_with("5.") => ("end a session of another account", "SUPER ON *.*"),
             Self::Kill => (
                 "end a session of another account (of one that has SYSTEM_USER: only with both CONNECTION_ADMIN and SYSTEM_USER)",
                 "CONNECTION_ADMIN ON *.*",

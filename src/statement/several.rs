@@ -19,8 +19,9 @@ pub(crate) const MOST: usize = 10;
 
 /// Acquires the locks in their order, up to the first that is not free. Never waits.
 ///
-/// A lock that is not free is not asked for: one that this session holds is not counted up. `CASE` keeps the NULL of a `GET_LOCK`.
-/// `IF` and `CASE` evaluate no branch but their own; the operands of `AND` are evaluated in any order.
+/// A lock that is not free is not asked for: one that this session holds is not counted up. `ELT` keeps the NULL of a `GET_LOCK`.
+/// `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in any order. `CASE f(?) WHEN …` is
+/// no alternative, because MySQL 5.7 binds that parameter last.
 ///
 /// There are always as many questions as fit. Those beyond the names repeat the last one, which is not free then.
 pub(crate) struct GetLocks<'a> {
@@ -44,13 +45,13 @@ impl QueryFragment<Mysql> for GetLocks<'_> {
             }
             out.push_sql("IF(IS_FREE_LOCK(");
             push_name(&mut out, self.name(index))?;
-            out.push_sql("), CASE GET_LOCK(");
+            out.push_sql("), CAST(ELT(1 + GET_LOCK(");
             push_name(&mut out, self.name(index))?;
-            out.push_sql(", 0) WHEN 0 THEN 0 WHEN 1 THEN 1 + ");
+            out.push_sql(", 0), 0, 1 + ");
         }
         out.push_sql("0");
-        out.push_sql(&" END, 0)".repeat(MOST - 1));
-        out.push_sql(", 0) END, 0), ");
+        out.push_sql(&") AS SIGNED), 0)".repeat(MOST - 1));
+        out.push_sql(", 0)) AS SIGNED), 0), ");
         push_session(&mut out, self.name(0))
     }
 }

@@ -1,7 +1,7 @@
 //! Slots behind a turnstile: passing it, and acquiring the first slot that is free.
 //!
 //! `CASE` evaluates its conditions in their order, and no branch but its own. So the slots are tried in the turn only, and the turnstile
-//! is released once, by the branch that has acquired the last slot.
+//! is released once, by the branch that has acquired the last slot. `ELT` is used as in [`GetLocks`](super::several::GetLocks).
 
 use diesel::{
     mysql::Mysql,
@@ -119,13 +119,13 @@ impl<const SIZE: usize, const IS_LAST: bool> QueryFragment<Mysql> for Enter<'_, 
         out.push_sql("CASE WHEN FIELD(CONNECTION_ID()");
         push_holder(&mut out, slots.turnstile())?;
         attempts.clone().try_for_each(|slot| push_holder(&mut out, &slots.slots()[slot]))?;
-        out.push_sql(&format!(") THEN {HELD_BEFORE} ELSE CASE GET_LOCK("));
+        out.push_sql(&format!(") THEN {HELD_BEFORE} ELSE CAST(ELT(1 + GET_LOCK("));
         push_name(&mut out, slots.turnstile())?;
-        out.push_sql(&format!(", 0) WHEN 0 THEN {BUSY} WHEN 1 THEN CASE WHEN IS_USED_LOCK("));
+        out.push_sql(&format!(", 0), {BUSY}, CASE WHEN IS_USED_LOCK("));
         push_name(&mut out, slots.turnstile())?;
         out.push_sql(&format!(") <> CONNECTION_ID() THEN {UNDER_PSEUDO_ID}"));
         push_attempts(&mut out, slots, attempts, IS_LAST)?;
-        out.push_sql(" END END, CONNECTION_ID()");
+        out.push_sql(") AS SIGNED) END, CONNECTION_ID()");
         push_holder(&mut out, &slots.beyond)
     }
 }
@@ -168,17 +168,17 @@ pub(crate) struct TakeSlot<'a> {
 
 impl QueryFragment<Mysql> for TakeSlot<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("CASE GET_LOCK(");
+        out.push_sql("CAST(ELT(2 - GET_LOCK(");
         push_name(&mut out, &self.slots.slots()[self.others[0]])?;
         out.push_sql(", (0 /*M! + 1 */) * ");
         out.push_bind_param::<Double, _>(&self.pause)?;
-        out.push_sql(") WHEN 1 THEN ");
+        out.push_sql("), ");
         push_acquired(&mut out, self.slots.turnstile(), 0, self.is_last)?;
-        out.push_sql(" WHEN 0 THEN CASE WHEN SLEEP((1 /*M! - 1 */) * ");
+        out.push_sql(", CASE WHEN SLEEP((1 /*M! - 1 */) * ");
         out.push_bind_param::<Double, _>(&self.pause)?;
         out.push_sql(") THEN NULL");
         push_attempts(&mut out, self.slots, self.others.iter().copied(), self.is_last)?;
-        out.push_sql(" END, CONNECTION_ID()");
+        out.push_sql(") AS SIGNED), CONNECTION_ID()");
         Ok(())
     }
 }

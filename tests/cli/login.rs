@@ -89,9 +89,9 @@ fn without_a_terminal_nobody_is_asked_for_a_password() {
     assert_one_sentence(&refused.stderr, "no terminal to ask for the password");
 }
 
-/// MariaDB has certificates of its own from 11.4 on.
+/// MariaDB has certificates of its own from 11.4 on, and MySQL in every build from 8.0 on.
 fn has_tls() -> bool {
-    is_mysql() || !server().version().starts_with("10.")
+    !["5.7", "10."].iter().any(|old| server().version().starts_with(old))
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn encryption_is_what_the_url_says_and_never_less() {
 /// MySQL's is for no name. The driver means to let that pass for `verify_ca`, and does not know how newer versions of its TLS say it.
 #[test]
 fn a_certificate_of_a_known_authority_must_be_for_the_name_too() {
-    if !is_mysql() {
+    if !is_mysql() || !has_tls() {
         return;
     }
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");

@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub fn scenarios() -> Vec<Scenario> {
-    let mysql = Product::wanted() == Product::MySql;
+    let mysql = !Product::wanted().is_mariadb();
     vec![
         scenario("wait_timeout_passes_during_the_work", wait_timeout_passes, &[Lost])
             .free_within(SOON)

@@ -17,7 +17,7 @@ use diesel::{
     sql_query,
 };
 use diesel_named_lock::{NamedLock, NamedLockConnection, NamedLockError, Section, pool::NamedLockPool};
-use test_server::{Product, Server};
+use test_server::Server;
 
 use crate::{
     lock::Kind,
@@ -78,7 +78,7 @@ impl Stage {
     }
 
     pub fn is_mysql(&self) -> bool {
-        self.server.product() == Product::MySql
+        !self.server.product().is_mariadb()
     }
 
     /// Whether `KILL QUERY` can strike so short a statement as a release. MariaDB hardly ever looks for a kill there, and

@@ -94,9 +94,6 @@ fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
     let (mut next, mut writer) = (database.connect(), database.connect());
     next.batch_execute("CREATE TABLE reports (id INT)").unwrap();
     let (token, next_id) = (token(&mut next, &name), id(&mut next));
-    // It is a short statement: to be met in it, it has to wait.
-    let waits =
-        format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {next_id} AND INFO LIKE 'INSERT%'", process_list());
     thread::scope(|scope| {
         let written: Result<_, FenceError> = writer.transaction(|writer| {
             fence::check(writer, &name, fencing(token))?;
@@ -105,8 +102,7 @@ fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
                     Ok::<_, FenceError>((newer.get(), number(next, "SELECT COUNT(*) AS number FROM reports")))
                 })
             });
-            let mut onlooker = connect();
-            wait_until("the next holder to wait for its token", || number(&mut onlooker, &waits) == Some(1));
+            wait_until_running(next_id, "^INSERT");
             sql_query("INSERT INTO reports VALUES (1)").execute(writer)?;
             Ok(seen)
         });

@@ -62,12 +62,7 @@ fn a_check_whose_statement_is_killed_is_repeated() {
     other.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
     let outcome: Result<(), FenceError> = thread::scope(|scope| {
         scope.spawn(move || {
-            let query = format!(
-                "SELECT COUNT(*) AS number FROM {} WHERE ID = {own} AND INFO LIKE '%named_lock_fences%FOR UPDATE%'",
-                process_list()
-            );
-            let mut onlooker = connect();
-            wait_until("the check", || number(&mut onlooker, &query) == Some(1));
+            wait_until_running(own, "named_lock_fences.*FOR UPDATE");
             kill_query(own);
             other.batch_execute("ROLLBACK").unwrap();
         });

@@ -172,11 +172,7 @@ fn an_end_whose_statement_is_killed_is_recorded_all_the_same() {
         job.run(&mut conn, |_| {
             operator.batch_execute("BEGIN; UPDATE named_lock_ledger SET host = 'x'").unwrap();
             scope.spawn(move || {
-                let query = format!(
-                    "SELECT COUNT(*) AS number FROM {} WHERE ID = {own} AND INFO LIKE 'UPDATE%'",
-                    process_list()
-                );
-                wait_until("the end to be written", || number(&mut operator, &query) == Some(1));
+                wait_until_running(own, "^UPDATE");
                 kill_query(own);
                 operator.batch_execute("ROLLBACK").unwrap();
             });

@@ -198,9 +198,8 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_ru
             block.iter().for_each(|statement| backup.batch_execute(statement).unwrap());
             scope.spawn(|| {
                 let waits = format!(
-                    "SELECT COUNT(*) AS number FROM {}
-                     WHERE ID = {own} AND (INFO LIKE 'COMMIT%' OR INFO LIKE 'UPDATE%')",
-                    process_list()
+                    "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST
+                     WHERE ID = {own} AND (INFO LIKE 'COMMIT%' OR INFO LIKE 'UPDATE%')"
                 );
                 wait_until("the end to wait for the backup", || number(&mut onlooker, &waits) == Some(1));
                 onlooker.batch_execute(&format!("KILL QUERY {own}")).unwrap();

@@ -77,8 +77,12 @@ fn a_holder_that_may_not_be_killed_and_releases_the_lock_by_itself_is_not_called
 /// MySQL's own protection of those that have it (MySQL manual, "Account Categories").
 #[test]
 fn the_error_says_that_a_session_with_system_user_takes_more() {
-    let mut conn =
-        connect_as(&fresh("admin"), &[if is_mysql() { "CONNECTION_ADMIN ON *.*" } else { "CONNECTION ADMIN ON *.*" }]);
+    let right = match is_mysql() {
+        true if is_mysql_5_7() => "SUPER ON *.*",
+        true => "CONNECTION_ADMIN ON *.*",
+        false => "CONNECTION ADMIN ON *.*",
+    };
+    let mut conn = connect_as(&fresh("admin"), &[right]);
     let (name, _) = scoped("system");
     let elsewhere = hold_elsewhere(name.as_str());
     match break_lock(&mut conn, &name) {

@@ -69,5 +69,5 @@ pub fn upstream() -> String {
 pub fn unpacked() -> PathBuf {
     let program = std::env::current_exe().expect("a path");
     let folder = program.ancestors().map(|target| target.join("proxies")).find(|folder| folder.join("bin").exists());
-    folder.expect("HAProxy and MySQL Router: run `tests/run` once, which fetches them")
+    folder.expect("HAProxy and MySQL Router: run `tests/run --full` once, which fetches them")
 }

@@ -15,9 +15,7 @@ use super::lock::Lock;
 use crate::world::{Number, number};
 
 /// 200 kB.
-pub const ROWS: &str =
-    "WITH RECURSIVE counted (number) AS (SELECT 1 UNION ALL SELECT number + 1 FROM counted WHERE number < 200)
-     SELECT number, REPEAT('x', 1000) AS pad FROM counted";
+pub const ROWS: &str = "SELECT CAST(ID AS SIGNED) AS number, REPEAT('x', 1000) AS pad FROM information_schema.COLLATIONS WHERE ID > 0 LIMIT 200";
 
 #[derive(Debug, Clone, Copy)]
 pub enum Work {

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! [`Server::shared`] is the one server of a process: that of `DATABASE_URL` if set, otherwise a private one
-//! of the product that `TEST_SERVER` names (`mariadb`, the default, `mariadb-10.5`, `mariadb-11.8` or `mysql`).
+//! of the product that `TEST_SERVER` names (`mariadb`, the default, `mysql`, or a release such as `mysql-8.4`).
 //! [`Server::start`] gives another private one, for a test that is going to hurt it.
 //!
 //! A private server has its own data folder, its own Unix socket and a free loopback port, the user `root` without a

@@ -9,20 +9,42 @@ use crate::programs;
 use crate::recipe::{CommandLine, Recipe, Setting, command_line};
 use crate::unpacked::Unpacked;
 
-pub(crate) fn recipe(setting: &Setting<'_>) -> io::Result<Recipe> {
-    let mysqld = unpacked().or_else(installed).ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::NotFound,
+pub(crate) fn recipe(product: Product, setting: &Setting<'_>) -> io::Result<Recipe> {
+    let mysqld = match product.folder() {
+        Some(name) => from_conda(name).ok_or("no such MySQL here: run `tests/run --all-servers` once, which fetches it"),
+        None => unpacked().or_else(installed).ok_or(
             "no MySQL server here (MariaDB's `mysqld` is none): run `tests/run` once, which fetches one, or put one on PATH",
-        )
-    })?;
+        ),
+    };
+    let mysqld = mysqld.map_err(|text| io::Error::new(io::ErrorKind::NotFound, text))?;
     let small = || vec!["--loose-innodb-redo-log-capacity=16M".into()];
-    let quiet = vec!["--mysqlx=OFF".into(), "--secure-file-priv=".into()];
+    let quiet = vec!["--loose-mysqlx=OFF".into(), "--secure-file-priv=".into()];
+    // Later releases have these settings by default.
+    let modern = match product {
+        Product::MySql5_7 => vec![
+            "--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON".into(),
+            "--character-set-server=utf8mb4".into(),
+        ],
+        _ => Vec::new(),
+    };
 
     Ok(Recipe {
         init: command_line([mysqld.clone(), setting.common(), small(), vec!["--initialize-insecure".into()]]),
-        serve: command_line([mysqld, setting.common(), setting.serving(), small(), quiet]),
+        serve: command_line([mysqld, setting.common(), modern, setting.serving(), small(), quiet]),
     })
+}
+
+fn from_conda(name: &str) -> Option<CommandLine> {
+    let root =
+        programs::target_folders().map(|target| target.join(name)).find(|root| root.join("bin/mysqld").exists())?;
+    let root = root.display();
+    Some(vec![
+        format!("{root}/bin/mysqld"),
+        "--no-defaults".into(),
+        format!("--basedir={root}"),
+        format!("--lc-messages-dir={root}/share/mysql"),
+        format!("--plugin-dir={root}/lib/plugin"),
+    ])
 }
 
 fn unpacked() -> Option<CommandLine> {

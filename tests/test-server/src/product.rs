@@ -10,21 +10,30 @@ pub enum Product {
     MariaDb10_5,
     /// MariaDB Server 11.8, from Debian 13.
     MariaDb11_8,
-    /// Oracle's MySQL Server.
+    /// Oracle's MySQL Server, the newest.
     MySql,
+    /// MySQL Server 5.7, from conda-forge.
+    MySql5_7,
+    /// MySQL Server 8.0, from conda-forge.
+    MySql8_0,
+    /// MySQL Server 8.4, from conda-forge.
+    MySql8_4,
 }
 
 /// What `TEST_SERVER` calls them.
-const NAMES: [(&str, Product); 4] = [
+const NAMES: [(&str, Product); 7] = [
     ("mariadb", Product::MariaDb),
     ("mariadb-10.5", Product::MariaDb10_5),
     ("mariadb-11.8", Product::MariaDb11_8),
     ("mysql", Product::MySql),
+    ("mysql-5.7", Product::MySql5_7),
+    ("mysql-8.0", Product::MySql8_0),
+    ("mysql-8.4", Product::MySql8_4),
 ];
 
 impl Product {
-    /// The product that the environment variable `TEST_SERVER` names: `mariadb`, the default, `mariadb-10.5`,
-    /// `mariadb-11.8` or `mysql`.
+    /// The product that the environment variable `TEST_SERVER` names: `mariadb`, the default, `mysql`, or a release
+    /// such as `mysql-8.4`.
     ///
     /// # Panics
     ///
@@ -39,13 +48,13 @@ impl Product {
 
     /// Whether it is any release of MariaDB.
     pub fn is_mariadb(self) -> bool {
-        self != Product::MySql
+        matches!(self, Product::MariaDb | Product::MariaDb10_5 | Product::MariaDb11_8)
     }
 
-    /// The folder that the set-up script unpacks a release of MariaDB into, if it is not the system's.
+    /// The folder that the set-up script unpacks an older or newer release into.
     pub(crate) fn folder(self) -> Option<&'static str> {
         let (name, _) = NAMES.into_iter().find(|(_, product)| *product == self)?;
-        matches!(self, Product::MariaDb10_5 | Product::MariaDb11_8).then_some(name)
+        (!matches!(self, Product::MariaDb | Product::MySql)).then_some(name)
     }
 
     /// Tells MariaDB and MySQL apart by what a server answers to `SELECT VERSION()`.

@@ -73,9 +73,9 @@ impl Server {
         let folder = Folder::create()?;
         let setting = Setting { folder: &folder, port: port.number, options };
         let prepared = fs::write(folder.path().join("init.sql"), INIT)
-            .and_then(|()| match product {
-                Product::MySql => mysql::recipe(&setting),
-                _ => mariadb::recipe(product, &setting),
+            .and_then(|()| match product.is_mariadb() {
+                false => mysql::recipe(product, &setting),
+                true => mariadb::recipe(product, &setting),
             })
             .map(|recipe| made::once(recipe, &setting))
             .and_then(|recipe| Ok((Keeper::start(&folder, &recipe)?, recipe.without_init())));

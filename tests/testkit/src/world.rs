@@ -19,7 +19,7 @@ use diesel::{
     sql_query,
     sql_types::{BigInt, Nullable, Text},
 };
-use test_server::{Product, Server};
+use test_server::Server;
 
 pub type Manager = ConnectionManager<MysqlConnection>;
 
@@ -34,7 +34,11 @@ pub fn server() -> &'static Server {
 }
 
 pub fn is_mysql() -> bool {
-    server().product() == Product::MySql
+    !server().product().is_mariadb()
+}
+
+pub fn is_mysql_5_7() -> bool {
+    server().version().starts_with("5.7")
 }
 
 pub fn connect() -> MysqlConnection {
@@ -134,7 +138,12 @@ pub fn begin<C: Connection>(conn: &mut C) -> QueryResult<()> {
 }
 
 pub fn kill(id: u64) {
-    connect().batch_execute(&format!("KILL {id}")).expect("KILL");
+    let mut conn = connect();
+    conn.batch_execute(&format!("KILL {id}")).expect("KILL");
+    if is_mysql_5_7() {
+        // A new connection at this moment could keep the session from ending: see docs/deployments.md.
+        wait_until("the killed session to end", || number(&mut conn, &count_of_sessions(id, "")) == Some(0));
+    }
 }
 
 pub fn kill_query(id: u64) {
@@ -178,6 +187,16 @@ pub fn wait_until_idle(id: u64) {
     wait_until(&format!("connection {id} to be idle"), || number(&mut conn, &query) == Some(1));
 }
 
+/// Until the session executes a prepared statement that matches this regular expression.
+#[track_caller]
+pub fn wait_until_running(id: u64, pattern: &str) {
+    // The Performance Schema of MySQL 8.0 lacks the text of prepared statements.
+    let list = if server().version().starts_with("8.0") { "information_schema.PROCESSLIST" } else { process_list() };
+    let query = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {id} AND INFO RLIKE '{pattern}'");
+    let mut conn = connect();
+    wait_until(&format!("connection {id} to run {pattern}"), || number(&mut conn, &query) == Some(1));
+}
+
 pub fn is_in_state(id: u64, state: &str) -> bool {
     number(&mut connect(), &count_of_sessions(id, state)) == Some(1)
 }
@@ -186,7 +205,7 @@ pub fn is_in_state(id: u64, state: &str) -> bool {
 ///
 /// MySQL's other one fails as long as any session runs a statement with a character beyond `utf8mb3`.
 pub fn process_list() -> &'static str {
-    if is_mysql() { "performance_schema.processlist" } else { "information_schema.PROCESSLIST" }
+    if is_mysql() && !is_mysql_5_7() { "performance_schema.processlist" } else { "information_schema.PROCESSLIST" }
 }
 
 fn count_of_sessions(id: u64, state: &str) -> String {

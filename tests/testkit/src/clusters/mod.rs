@@ -33,7 +33,11 @@ pub fn connect_to(server: &Server) -> MysqlConnection {
 
 /// The table of sessions. (That of `world` asks the shared server, which would have to start.)
 pub fn process_list() -> &'static str {
-    if Product::wanted().is_mariadb() { "information_schema.PROCESSLIST" } else { "performance_schema.processlist" }
+    if Product::wanted().is_mariadb() || Product::wanted() == Product::MySql5_7 {
+        "information_schema.PROCESSLIST"
+    } else {
+        "performance_schema.processlist"
+    }
 }
 
 /// Until any session waits for a named lock there.

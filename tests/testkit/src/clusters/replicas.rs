@@ -16,7 +16,7 @@ pub fn primary_and_replicas<const N: usize>() -> [Server; N] {
         let mut on_replica = connect_to(replica);
         on_replica
             .batch_execute(&match replica.product() {
-                Product::MySql => format!(
+                Product::MySql | Product::MySql8_0 | Product::MySql8_4 => format!(
                     "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'root', \
                      GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
                 ),
