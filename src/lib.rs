@@ -76,6 +76,8 @@ mod blocking;
 mod connection_id;
 #[cfg(any(feature = "async", feature = "blocking"))]
 mod deadline;
+#[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
+mod deprecated;
 #[cfg(any(doc, doctest))]
 pub mod docs;
 #[cfg(any(feature = "async", feature = "blocking"))]
@@ -132,6 +134,9 @@ mod watch;
 #[cfg(feature = "blocking")]
 pub use blocking::{ext::NamedLockExt, guard::NamedLockGuard, pool, watched::WatchedGuard};
 pub use connection_id::ConnectionId;
+#[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
+#[doc(hidden)]
+pub use deprecated::*;
 #[cfg(feature = "blocking")]
 pub use driver::status::NamedLockConnection;
 pub use error::NamedLockError;

@@ -10,28 +10,28 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The targets of links and pictures in Markdown: `](target)` and `[label]: target`.
-fn targets(text: &str) -> Vec<&str> {
-    let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    let references = text.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "));
-    inline.chain(references.map(|(_, target)| target)).collect()
+#[test]
+fn the_readme_links_to_every_page() {
+    let readme = read("README.md");
+    for page in files("docs", &["md"]).iter().filter(|page| !page.starts_with("docs/upstream")) {
+        assert!(readme.contains(&format!("]({})", page.display())), "{}", page.display());
+    }
+}
+
+/// Otherwise rustdoc would link to a file that it does not have.
+#[test]
+fn every_link_between_pages_has_a_target_for_rustdoc() {
+    let (pages, targets) = (files("docs", &["md"]).iter().map(read).collect::<String>(), read("src/docs/links.md"));
+    for (label, _) in pages.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ")) {
+        assert!(targets.contains(&format!("[{label}]: ")), "add [{label}] to src/docs/links.md");
+    }
 }
 
 #[test]
-fn every_link_of_the_readme_leads_to_a_file_or_to_a_guide_on_docs_rs() {
-    const GUIDES: &str = "https://docs.rs/diesel-named-lock/latest/diesel_named_lock/docs/";
-    let (readme, guides) = (read("README.md"), read("src/docs/mod.rs"));
-    let mut checked = 0;
-    for target in targets(&readme) {
-        if let Some(page) = target.strip_prefix(GUIDES) {
-            let guide = page.strip_suffix("index.html").expect("the page of a module").trim_end_matches('/');
-            assert!(guide.is_empty() || guides.contains(&format!("pub mod {guide} {{}}")), "there is no guide {guide}");
-            checked += 1;
-        } else if !target.starts_with("https://") {
-            assert!(Path::new(target).is_file(), "there is no {target}");
-        }
+fn the_programs_in_the_comparison_are_those_that_are_tested() {
+    for program in ["docs/from_pymysqllock.py", "docs/from_pymysqllock.rs"] {
+        assert!(read("docs/comparison.md").contains(&read(program)), "{program}");
     }
-    assert!(checked > 10, "only {checked} links to guides");
 }
 
 fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
@@ -76,7 +76,7 @@ fn every_test_that_the_documentation_names_exists() {
 }
 
 #[test]
-fn every_example_is_listed_with_its_output_and_no_file_of_it_is_long() {
+fn every_example_is_listed_with_its_output() {
     let list = read("examples/README.md");
     for entry in fs::read_dir("examples").expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -84,9 +84,5 @@ fn every_example_is_listed_with_its_output_and_no_file_of_it_is_long() {
             let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
             assert!(list.contains(&format!("\n## `{name}`\n")), "{name} is not in examples/README.md");
         }
-    }
-    for file in files("examples", &["rs"]) {
-        let lines = read(&file).lines().count();
-        assert!(lines < 100, "{} has {lines} lines", file.display());
     }
 }

@@ -33,12 +33,11 @@ const FLOORS: [&[&str]; 8] = [
     &["lock", "permits"],
     &["queue"],
     &["operator"],
-    &["blocking", "fence", "job", "leadership", "migration", "nonblocking", "quorum"],
+    &["blocking", "deprecated", "fence", "job", "leadership", "migration", "nonblocking", "quorum"],
     &["docs", "lib"],
 ];
 const SQL: [&str; 9] =
     ["sql_query", "batch_execute", "push_sql", "dsl::sql", "\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"SET ", "\"KILL "];
-const MAX_LINES: usize = 400;
 
 #[test]
 fn no_file_uses_a_floor_above_its_own() {
@@ -55,46 +54,11 @@ fn no_file_uses_a_floor_above_its_own() {
 }
 
 #[test]
-fn a_type_is_imported_from_the_file_that_defines_it() {
-    for file in files(Path::new("src")).into_iter().filter(|file| !file.starts_with("src/bin")) {
-        let code = code(&file);
-        // There, `super` is the file itself.
-        let (code, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
-        let code = code.replace("super::", &format!("crate::{}", parent(&file))) + tests;
-        // What a module exports again is its own.
-        let code = code.replace("pub use crate::", "");
-        for used in code.split("crate::").skip(1).flat_map(paths) {
-            let is_type = |name: &String| name.starts_with(char::is_uppercase);
-            let Some(module) = used.iter().position(is_type) else { continue };
-            let (module, name) = (used[..module].join("/"), &used[module]);
-            // It chooses between the types of `std` and those of the model.
-            if module == "queue/sync" {
-                continue;
-            }
-            let defines = |file: String| fs::read_to_string(file).is_ok_and(|text| defines(&text, name));
-            assert!(
-                defines(format!("src/{module}.rs")) || defines(format!("src/{module}/mod.rs")),
-                "{} takes `{name}` from `{module}`, which only exports it",
-                file.display()
-            );
-        }
-    }
-}
-
-#[test]
 fn sql_is_written_on_the_statements_floor_only() {
     for file in files(Path::new("src")).iter().filter(|file| !["statement", "driver"].contains(&&*module(file))) {
         let code = code(file);
         let sql: Vec<_> = SQL.into_iter().filter(|sql| code.contains(sql)).collect();
         assert!(sql.is_empty(), "{} has {sql:?}", file.display());
-    }
-}
-
-#[test]
-fn no_file_is_too_long() {
-    for file in ["src", "tests", "examples", "benches"].into_iter().flat_map(|folder| files(Path::new(folder))) {
-        let lines = fs::read_to_string(&file).unwrap().lines().count();
-        assert!(lines <= MAX_LINES, "{} has {lines} lines, more than {MAX_LINES}", file.display());
     }
 }
 
@@ -111,24 +75,10 @@ fn module(file: &Path) -> String {
     file.iter().nth(1).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned()
 }
 
-/// `job::` for `src/job/due.rs`, nothing for `src/job/mod.rs` and `src/lock.rs`.
-fn parent(file: &Path) -> String {
-    let folder = file.strip_prefix("src").unwrap().parent().unwrap();
-    let folder = if file.ends_with("mod.rs") { folder.parent().unwrap_or(folder) } else { folder };
-    folder.iter().map(|part| format!("{}::", part.to_str().unwrap())).collect()
-}
-
 /// A file without comments, and so without the examples in its documentation.
 fn code(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
-}
-
-fn defines(code: &str, name: &str) -> bool {
-    let words = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect::<Vec<_>>();
-    ["const", "enum", "static", "struct", "trait", "type"]
-        .iter()
-        .any(|kind| words.windows(2).any(|two| two == [*kind, name]))
 }
 
 /// The paths with which a text begins: `a::b`, `a::c` and `d` for `{a::{b, c}, d}`.

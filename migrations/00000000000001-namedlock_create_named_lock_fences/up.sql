@@ -4,7 +4,7 @@
 -- compares names as the servers do: trailing blanks count, and so do accents.
 --
 -- `checks` counts the checks of the token. On a cluster, a check has to change the row, or a newer token from another node is no conflict.
-CREATE TABLE named_lock_fences (
+CREATE TABLE IF NOT EXISTS named_lock_fences (
     name VARBINARY(192) NOT NULL PRIMARY KEY,
     token BIGINT UNSIGNED NOT NULL,
     checks BIGINT UNSIGNED NOT NULL DEFAULT 0

@@ -3,7 +3,7 @@
 -- All times are UTC, by the server's clock. Names are kept as bytes, because names that differ are different locks, even if they
 -- differ only in letter case (on MariaDB), accents or trailing blanks. To read them in a client that shows bytes as hexadecimal:
 -- SELECT CONVERT(job USING utf8mb4), CONVERT(job_key USING utf8mb4), …
-CREATE TABLE named_lock_ledger (
+CREATE TABLE IF NOT EXISTS named_lock_ledger (
     job VARBINARY(192) NOT NULL COMMENT 'UTF-8: the name of the job and of its lock',
     job_key VARBINARY(255) NOT NULL COMMENT 'UTF-8: the key of the run; empty in the row for the last run of the job with any key',
     runs BIGINT UNSIGNED NOT NULL COMMENT 'number of runs that were started, this one included',

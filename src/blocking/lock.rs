@@ -120,6 +120,9 @@ impl NamedLock {
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
         C: NamedLockConnection,

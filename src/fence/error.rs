@@ -121,6 +121,19 @@ pub enum FenceError {
     /// An error of the closure itself, of a transaction's `BEGIN` or `COMMIT`, or of a check that got no answer.
     #[error(transparent)]
     Database(Diesel),
+
+    /// The table has the format of the first release, in which tokens can be issued but not checked. Write nothing.
+    #[error(
+        "fencing token of named lock `{name}` can't be checked: the table `named_lock_fences` has an old format: {source}; \
+         run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens"
+    )]
+    #[non_exhaustive]
+    OutdatedTable {
+        /// The lock.
+        name: LockName,
+        /// The server's error.
+        r#source: Diesel,
+    },
 }
 
 /// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.

@@ -71,6 +71,9 @@ pub(crate) mod protocol;
 use std::fmt;
 
 pub use self::error::FenceError;
+#[cfg(all(feature = "blocking", feature = "job", feature = "operator"))]
+#[doc(hidden)]
+pub use crate::deprecated::FenceExt;
 #[cfg(feature = "blocking")]
 use crate::{
     driver::{
@@ -190,7 +193,7 @@ pub fn next_token<C: NamedLockConnection>(
 ///
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
-/// * Returns [`FenceError::NoTable`] if there is no table for the tokens, and [`FenceError::Database`] for any other error of the server.
+/// * Returns [`FenceError::NoTable`] or [`FenceError::OutdatedTable`] if a migration is missing, and [`FenceError::Database`] for any other error of the server.
 #[cfg(feature = "blocking")]
 pub fn check<C: NamedLockConnection>(
     conn: &mut C,

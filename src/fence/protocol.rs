@@ -4,7 +4,7 @@ use diesel::result::Error as Diesel;
 
 use super::{FencingToken, error::FenceError};
 use crate::{
-    driver::Driver,
+    driver::{Driver, error_number::UNKNOWN_COLUMN},
     name::{self, LockName},
     statement::{
         ask_again::Failed,
@@ -45,10 +45,12 @@ fn key(name: &LockName) -> Vec<u8> {
     name::folded(name.as_str()).into_bytes()
 }
 
-/// `other`: an error that is not a missing table.
+/// `other` makes the error for a failure that no migration would fix.
 fn explain(failed: Failed, name: &LockName, other: impl FnOnce(LockName, Diesel) -> FenceError) -> FenceError {
-    match failed.is_no_table() {
-        true => FenceError::NoTable { name: name.clone(), source: failed.error },
-        false => other(name.clone(), failed.error),
+    let name = name.clone();
+    match failed.number {
+        Some(UNKNOWN_COLUMN) => FenceError::OutdatedTable { name, source: failed.error },
+        _ if failed.is_no_table() => FenceError::NoTable { name, source: failed.error },
+        _ => other(name, failed.error),
     }
 }

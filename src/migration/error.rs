@@ -4,6 +4,7 @@ use std::{error::Error, fmt};
 
 use diesel::migration::MigrationVersion;
 
+use super::versions;
 use crate::error::NamedLockError;
 
 /// The error of migrations under a lock, with what was done before.
@@ -50,8 +51,9 @@ pub enum MigrationError {
     /// broken, because it may have locked tables, or another current database. Drop it.
     #[error(
         "migration {name} failed to {step} (version {version}; done before it: {}), and a part of it may be in place: \
-         compare the schema with its SQL, undo or finish that part by hand, then try again; the cause: {source}",
-        listed(.done)
+         {}; the cause: {source}",
+        listed(.done),
+        advice(.version, .source.as_ref())
     )]
     #[non_exhaustive]
     Failed {
@@ -105,6 +107,16 @@ impl fmt::Display for Step {
             Self::Run => "run",
             Self::Revert => "revert",
         })
+    }
+}
+
+/// Undoing a migration of this crate would reset the fencing tokens. A copy of one may have any version, but its error names the table.
+fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
+    if versions::is_own(version) || cause.to_string().contains("named_lock_") {
+        "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \
+         the cause (such as a long transaction, or a copy of its old SQL) and try again"
+    } else {
+        "compare the schema with its SQL, undo or finish that part by hand, then try again"
     }
 }
 

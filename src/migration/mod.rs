@@ -52,13 +52,14 @@
 //! that failed half-way, it may also have another default database (`USE`) or locked tables (`LOCK TABLES`). The next user of that connection
 //! would get all that. So [`MigrationExt`] marks the connection broken:
 //!
-//! | connection | nothing to run | ran, or was reverted | failed, or panicked |
+//! | connection | nothing to run, or only [`MIGRATIONS`] | ran, or was reverted | failed, or panicked |
 //! |---|---|---|---|
 //! | of an r2d2 pool | kept | **the pool closes it** at check-in | **the pool closes it** at check-in |
 //! | plain | usable | usable, **with what the migration has left in it** | Diesel refuses transactions on it: drop it |
 //!
 //! Until then, transactions and sections on a marked connection are refused
-//! ([`Broken`](crate::NamedLockError::Broken)). So let the migrations be the last use of a checkout. A `&mut MysqlConnection`
+//! ([`Broken`](crate::NamedLockError::Broken)). Further migrations do run on it, unless one has failed. So let migrations be the last use
+//! of a checkout. A `&mut MysqlConnection`
 //! counts as a plain connection, even if you got it by `&mut *pooled`, or from a pool other than r2d2. An `AsyncConnectionWrapper` counts as a
 //! pooled one.
 //!
@@ -68,8 +69,7 @@
 //!
 //! Yours and [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`. Their
 //! versions never collide: those of this crate end in `namedlock`, unlike a date. They also sort before every date, so the last
-//! migration is always one of yours. Run one set after the other. On a pool, check out a connection for each set, because
-//! the first one may be marked:
+//! migration is always one of yours. Run one set after the other, in any order, on the same connection:
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -130,18 +130,19 @@
 
 mod committing;
 mod error;
+mod locked;
 mod steps;
+mod versions;
 
-use std::{any::TypeId, time::Duration};
+use std::time::Duration;
 
 use diesel::{
-    connection::AnsiTransactionManager,
     migration::{MigrationSource, MigrationVersion},
     mysql::Mysql,
 };
 use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 
-use self::committing::Committing;
+use self::locked::{is_up_to_date, locked};
 pub use self::{
     error::{MigrationError, Step},
     steps::{redo_last, revert_all, revert_last, run_pending},
@@ -149,15 +150,17 @@ pub use self::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, NamedLockConnection},
+        status::NamedLockConnection,
     },
     lock::NamedLock,
     name::{LockName, folded},
-    statement::database,
+    statement::migration::current_database,
 };
 
 /// The migrations for the tables of this crate: of [`next_token`](crate::fence::next_token), and of the ledger of
 /// [`SingletonJob`](crate::job::SingletonJob).
+///
+/// They also upgrade the tables of any earlier release, keep every row, and are safe to repeat.
 ///
 /// The SQL is in the folder `migrations/` of this crate. Copy it if you would rather have it among your own migrations.
 /// [`migration`](self) shows how to run both sets.
@@ -179,10 +182,12 @@ pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// Each method waits for the lock for at most `timeout`. The time that a migration may run is not limited. While it holds the lock, the
 /// method finds out what there is to do. Each migration is committed when it is done, also in a session without autocommit.
 ///
-/// **The connection is marked broken** after a migration failed. A pooled connection is also marked after a migration ran or was reverted.
+/// **The connection is marked broken** after a migration failed. A pooled connection is also marked after one of your migrations ran or was reverted.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
 pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static {
     /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was faster.
+    ///
+    /// If nothing is pending, it returns at once, even while another process holds the lock for a long migration of its own.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -208,6 +213,9 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
     where
         S: MigrationSource<Mysql>,
     {
+        if is_up_to_date(self, &source) {
+            return Ok(Vec::new());
+        }
         locked(self, timeout, |harness| run_pending(harness, source))
     }
 
@@ -302,40 +310,6 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
 
 impl<C: NamedLockConnection + MigrationHarness<Mysql> + 'static> MigrationExt for C {}
 
-fn locked<C, T>(
-    conn: &mut C,
-    timeout: Duration,
-    work: impl FnOnce(&mut Committing<'_, C>) -> Result<T, MigrationError>,
-) -> Result<T, MigrationError>
-where
-    C: NamedLockConnection + 'static,
-    T: AsRef<[MigrationVersion<'static>]> + Into<Vec<MigrationVersion<'static>>>,
-{
-    let lock = database_lock(conn)?.timeout(timeout);
-    // A migration may panic, too.
-    let mut conn = scopeguard::guard_on_unwind(conn, status::mark_broken);
-    // Diesel caches the harness's statements, too.
-    let work = |conn: &mut C| work(&mut Committing(conn)).inspect_err(|_| status::forget_statements(conn));
-    let section = lock.section(*conn, work)?;
-    let leaves_something = match &section.value {
-        Ok(done) => is_pooled::<C>() && !done.as_ref().is_empty(),
-        Err(error) => matches!(error, MigrationError::Failed { .. }),
-    };
-    if leaves_something {
-        status::mark_broken(*conn);
-    }
-    match (section.value, section.error) {
-        (Ok(done), Some(source)) => Err(MigrationError::Lost { done: done.into(), source }),
-        (value, _) => value,
-    }
-}
-
-/// Whether the connection may return to a pool. Diesel's plain connection has this transaction manager. Connections of r2d2, and any other
-/// that wraps one, have another.
-fn is_pooled<C: NamedLockConnection + 'static>() -> bool {
-    TypeId::of::<C::TransactionManager>() != TypeId::of::<AnsiTransactionManager>()
-}
-
 /// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
 ///
 /// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a `KILL QUERY` that strikes
@@ -378,7 +352,7 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 ///
 /// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not answer.
 pub fn database_lock<C: NamedLockConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
-    let database = ready(database::current::<Blocking, C>(conn));
+    let database = ready(current_database::<Blocking, C>(conn));
     let database = database.map_err(|failed| MigrationError::unplanned(failed.error))?;
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
     let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{database}")))?;

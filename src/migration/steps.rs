@@ -6,7 +6,10 @@ use diesel::{
 };
 use diesel_migrations::{MigrationError as Diesels, MigrationHarness};
 
-use super::error::{MigrationError, Step};
+use super::{
+    error::{MigrationError, Step},
+    versions,
+};
 
 type Version = MigrationVersion<'static>;
 type AnyMigration = Box<dyn Migration<Mysql>>;
@@ -89,8 +92,7 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let versions = harness.applied_migrations().map_err(MigrationError::unplanned)?;
-    let applied = of_versions(source, versions)?;
+    let applied = newest_applied(harness, source, usize::MAX)?;
     take_steps(harness, applied.iter().map(|migration| (Step::Revert, migration)))
 }
 
@@ -127,21 +129,31 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let newest = harness.applied_migrations().map_err(MigrationError::unplanned)?.into_iter().take(1);
-    of_versions(source, newest)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
+    newest_applied(harness, source, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
 }
 
-/// Returns the migrations of these versions, in the same order.
-fn of_versions<S>(source: S, versions: impl IntoIterator<Item = Version>) -> Result<Vec<AnyMigration>, MigrationError>
+/// Returns at most `count` of the applied migrations, newest first.
+fn newest_applied<H, S>(harness: &mut H, source: S, count: usize) -> Result<Vec<AnyMigration>, MigrationError>
 where
+    H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
+    let recorded = harness.applied_migrations().map_err(MigrationError::unplanned)?;
     let mut all = source.migrations().map_err(MigrationError::unplanned)?;
+    let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
+    for version in recorded {
+        // An application that copied the folders of the first release still knows their versions.
+        let is_known = all.iter().any(|migration| migration.name().version() == version);
+        if let Some(current) = versions::renamed(&version).filter(|_| !is_known) {
+            applied.retain(|other| *other != version && *other != current);
+            applied.insert(applied.partition_point(|other| *other > current), current);
+        }
+    }
     let mut take = |version: Version| match all.iter().position(|migration| migration.name().version() == version) {
         Some(index) => Ok(all.swap_remove(index)),
         None => Err(MigrationError::unplanned(Diesels::UnknownMigrationVersion(version))),
     };
-    versions.into_iter().map(&mut take).collect()
+    applied.into_iter().take(count).map(&mut take).collect()
 }
 
 fn take_steps<'m, H>(

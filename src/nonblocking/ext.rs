@@ -91,6 +91,9 @@ pub trait NamedLockExt: NamedLockConnection {
     /// # Errors
     ///
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     fn with_named_lock_transaction<'a, 'c, T, E, F>(
         &'c mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

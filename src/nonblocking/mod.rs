@@ -20,7 +20,11 @@
 //! # Ok(())
 //! # }
 //! ```
-#![doc = include_str!("../docs/cancellation.md")]
+//!
+//! # Cancellation
+//!
+//! A section whose future is dropped can't await its release, so it closes its connection, which frees the lock.
+//! [The guide](crate::docs::nonblocking#cancellation) says how soon, and why not to cancel a single statement.
 
 mod armed;
 mod ext;

@@ -188,7 +188,7 @@ mod tests {
     }
 
     fn seen(locks: Vec<LockState>) -> NamedLocks {
-        NamedLocks { locks, unassigned_waiters: Vec::new() }
+        NamedLocks::new(locks, Vec::new())
     }
 
     fn text(locks: Vec<LockState>) -> String {
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn a_waiter_that_is_first_in_line_is_not_listed_apart_too() {
         let unassigned_waiters = vec![session(3), session(4)];
-        let seen = NamedLocks { locks: vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters };
+        let seen = NamedLocks::new(vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters);
         assert_eq!(seen.grouped().unassigned_waiters, [session(4)]);
         assert_eq!(seen.to_string(), seen.grouped().to_string());
     }

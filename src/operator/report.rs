@@ -92,6 +92,8 @@ pub enum Topic {
     StatementTimeLimit,
     /// Something between the client and the server.
     Proxy,
+    /// A table of this crate in the current database needs an upgrade.
+    TableFormat,
 }
 
 /// Checks whether named locks are safe on the server that `conn` is connected to.

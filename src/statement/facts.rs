@@ -34,6 +34,8 @@ pub(crate) struct Facts {
     pub(crate) connection_ids: Vec<u64>,
     /// Whether MySQL Router told the server for which client it opened this session.
     pub(crate) by_router: bool,
+    /// Whether `named_lock_fences` in the current database has the format of the first release.
+    pub(crate) has_outdated_fences: bool,
 }
 
 /// A member of a group, as the server that was asked sees it.
@@ -64,8 +66,19 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
     };
     let connection_ids = connection_ids::<D, C>(conn).await?;
     let by_router = by_router::<D, C>(conn).await;
+    let has_outdated_fences = has_outdated_fences::<D, C>(conn).await;
     let version = version.into_string();
-    Ok(Facts { version, variables, global_variables, status, sources, members, connection_ids, by_router })
+    Ok(Facts {
+        version,
+        variables,
+        global_variables,
+        status,
+        sources,
+        members,
+        connection_ids,
+        by_router,
+        has_outdated_fences,
+    })
 }
 
 const VARIABLES: &str = "
@@ -151,5 +164,17 @@ async fn by_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     const QUERY: &str = "
         SELECT COUNT(*) AS count FROM performance_schema.session_account_connect_attrs
         WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
-    ask::<D, C, Count>(conn, QUERY).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
+    counts_any::<D, C>(conn, QUERY).await
+}
+
+/// Returns `false` as well if there is no such table, or this account may not see it.
+async fn has_outdated_fences<D: Driver<C>, C>(conn: &mut C) -> bool {
+    const QUERY: &str = "
+        SELECT COUNT(IF(COLUMN_NAME = 'token', 1, NULL)) - COUNT(IF(COLUMN_NAME = 'checks', 1, NULL)) AS count
+        FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'named_lock_fences'";
+    counts_any::<D, C>(conn, QUERY).await
+}
+
+async fn counts_any<D: Driver<C>, C>(conn: &mut C, query: &str) -> bool {
+    ask::<D, C, Count>(conn, query).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
 }

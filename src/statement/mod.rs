@@ -4,8 +4,6 @@
 
 pub(crate) mod acquire;
 pub(crate) mod ask_again;
-#[cfg(feature = "migrations")]
-pub(crate) mod database;
 pub(crate) mod diagnostics;
 #[cfg(feature = "operator")]
 pub(crate) mod facts;
@@ -19,6 +17,8 @@ pub(crate) mod kill;
 #[cfg(feature = "job")]
 pub(crate) mod ledger;
 pub(crate) mod leftovers;
+#[cfg(feature = "migrations")]
+pub(crate) mod migration;
 #[cfg(feature = "operator")]
 pub(crate) mod named_locks;
 pub(crate) mod ping;

@@ -2,7 +2,12 @@
 
 use std::{sync::mpsc, thread};
 
-use diesel::{connection::SimpleConnection, prelude::*, result::Error, sql_query};
+use diesel::{
+    connection::{InstrumentationEvent, SimpleConnection},
+    prelude::*,
+    result::Error,
+    sql_query,
+};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::world::*;
@@ -123,4 +128,36 @@ fn a_transaction_may_be_opened_and_closed_in_a_plain_section() {
     outcome.unwrap();
     assert_eq!(number(&mut conn, &query), Some(1));
     assert_free(&name);
+}
+
+#[test]
+fn a_transaction_whose_session_ends_between_commit_and_release_is_lost_but_committed() {
+    let ((query, table), name) = (counter(), fresh("committed"));
+    let mut conn = connect();
+    let own = id(&mut conn);
+    conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
+        if matches!(event, InstrumentationEvent::FinishQuery { query, .. } if query.to_string() == "COMMIT") {
+            kill(own);
+            wait_until("the session to end", || !is_alive(own));
+        }
+    });
+    let outcome = conn.with_named_lock_transaction(&name, SOON, |conn| {
+        Ok(sql_query(format!("UPDATE {table} SET n = n + 1")).execute(conn)?)
+    });
+    assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
+    assert_eq!(number(&mut connect(), &query), Some(1));
+}
+
+#[test]
+fn a_transaction_whose_session_ends_before_the_commit_returns_diesels_error() {
+    let ((query, table), name) = (counter(), fresh("uncommitted"));
+    let outcome = connect().with_named_lock_transaction(&name, SOON, |conn| {
+        sql_query(format!("UPDATE {table} SET n = n + 1")).execute(conn)?;
+        let own = id(conn);
+        kill(own);
+        wait_until("the session to end", || !is_alive(own));
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
+    assert_eq!(number(&mut connect(), &query), Some(0));
 }

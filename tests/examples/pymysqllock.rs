@@ -15,7 +15,7 @@ use testkit::{
 
 use crate::program::{Program, example};
 
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/from_pymysqllock.py");
+const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/from_pymysqllock.py");
 
 /// Three of each.
 const IN_TURN: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rust"];

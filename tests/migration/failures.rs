@@ -124,18 +124,18 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     other.batch_execute("BEGIN; SELECT * FROM __diesel_schema_migrations FOR UPDATE").unwrap();
 
     let tries = thread::spawn(move || {
-        let mut run = || conn.run_pending_migrations_locked(source(&migrations), SOON);
+        let pending = crate::stage::migrations(&[("4_four", "DO 4", "")]);
+        let mut run = || conn.run_pending_migrations_locked(source(&pending), SOON);
         (run(), run())
     });
-    let query = format!(
-        "SELECT COUNT(*) AS number FROM {} WHERE ID = {own} AND INFO LIKE 'SELECT%__diesel_schema_migrations%'",
-        process_list()
-    );
-    wait_until("the harness's query", || number(&mut connect(), &query) == Some(1));
-    kill_query(own);
+    // The query before the lock comes first, then that of the harness.
+    for query in ["^SELECT CAST.version", "^SELECT `__diesel_schema_migrations`"] {
+        wait_until_running(own, query);
+        kill_query(own);
+    }
     other.batch_execute("ROLLBACK").unwrap();
     wait_until("both tries", || tries.is_finished());
     let (first, second) = tries.join().unwrap();
     assert!(matches!(first, Err(MigrationError::Unplanned { .. })), "{first:?}");
-    assert_eq!(texts(second.unwrap()), [""; 0]);
+    assert_eq!(texts(second.unwrap()), ["4"]);
 }

@@ -8,6 +8,8 @@ mod revert;
 mod sessions;
 mod sets;
 mod stage;
+mod startup;
+mod upgrade;
 
 use libtest_mimic::Arguments;
 
@@ -15,7 +17,15 @@ fn main() {
     if let Some(arguments) = testkit::child::arguments() {
         return process::main(&arguments);
     }
-    let trials =
-        [race::trials(), failures::trials(), locks::trials(), revert::trials(), sets::trials(), sessions::trials()];
+    let trials = [
+        race::trials(),
+        failures::trials(),
+        locks::trials(),
+        revert::trials(),
+        sets::trials(),
+        sessions::trials(),
+        startup::trials(),
+        upgrade::trials(),
+    ];
     libtest_mimic::run(&Arguments::from_args(), trials.into_iter().flatten().collect()).exit();
 }

@@ -1,4 +1,4 @@
-"""Figures on standard input, a line of JSON each, become docs/benchmark.md and its charts: unless they can't be believed."""
+"""Figures on standard input, a line of JSON each, become docs/benchmarks.md and its charts: unless they can't be believed."""
 
 import json
 import sys
@@ -91,7 +91,7 @@ def main():
     machine = "\n".join(f"* {name}: {fact}" for name, fact in measured.items())
     tables = [f"## {case}\n\n{table(figures)}" for case, figures in cases.items()]
     text = "\n\n".join([HEAD.strip(), machine, *tables, NOTES.strip()])
-    (docs / "benchmark.md").write_text(text + "\n")
+    (docs / "benchmarks.md").write_text(text + "\n")
 
 
 def busy(others):

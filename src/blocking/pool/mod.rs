@@ -198,6 +198,9 @@ where
     /// # Errors
     ///
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -256,6 +259,9 @@ where
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<NamedLockError> + From<diesel::result::Error>,

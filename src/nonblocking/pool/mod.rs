@@ -160,6 +160,9 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     /// # Errors
     ///
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<'a, T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -221,6 +224,9 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     /// # Errors
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    ///
+    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, T, E, F>(&self, lock: &NamedLock, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,

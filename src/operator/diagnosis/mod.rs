@@ -14,6 +14,7 @@ const LONG_SECTION: Duration = Duration::from_secs(3600);
 pub(crate) fn report(facts: Facts) -> ServerReport {
     let judgements = [
         relative,
+        unsupported_version,
         several_locks,
         galera,
         outside_of_galeras_majority,
@@ -25,6 +26,7 @@ pub(crate) fn report(facts: Facts) -> ServerReport {
         idle_timeouts,
         statement_limits,
         proxy,
+        outdated_tables,
     ];
     let mut findings: Vec<Finding> = judgements.iter().flat_map(|judge| judge(&facts)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -93,6 +95,33 @@ fn relative(facts: &Facts) -> Vec<Finding> {
     }
 }
 
+/// The README names the same versions, and the tests run on them.
+fn oldest_supported(product: Product) -> &'static str {
+    if product == Product::MariaDb { "10.5" } else { "5.7.20" }
+}
+
+fn unsupported_version(facts: &Facts) -> Vec<Finding> {
+    let product = product_of(facts);
+    let oldest = oldest_supported(product);
+    if !matches!(product, Product::MySql | Product::MariaDb) || version_number(&facts.version) >= version_number(oldest)
+    {
+        return Vec::new();
+    }
+    let advice = format!("Update to {product} {oldest} or newer.");
+    vec![finding(Topic::Compatibility, Severity::Warning, "This server is older than this crate supports.", advice)]
+}
+
+fn outdated_tables(facts: &Facts) -> Vec<Finding> {
+    Vec::from_iter(facts.has_outdated_fences.then(|| {
+        finding(
+            Topic::TableFormat,
+            Severity::Warning,
+            "The table `named_lock_fences` has an old format, on which `fence::check` fails.",
+            "Run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`. Both keep all tokens.",
+        )
+    }))
+}
+
 fn several_locks(facts: &Facts) -> Vec<Finding> {
     let product = product_of(facts);
     let minimum = if product == Product::MariaDb { [10, 0, 2] } else { [5, 7, 5] };
@@ -104,7 +133,7 @@ fn several_locks(facts: &Facts) -> Vec<Finding> {
             "A session holds one named lock at most: acquiring a second one silently releases the first.",
             format!(
                 "Update to {product} {} or newer. Until then, don't run a section inside a section.",
-                dotted(minimum)
+                oldest_supported(product)
             ),
         ),
     }]
@@ -348,10 +377,6 @@ fn version_number(version: &str) -> [u32; 3] {
     let version = version.strip_prefix("5.5.5-").unwrap_or(version);
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
-}
-
-fn dotted([major, minor, patch]: [u32; 3]) -> String {
-    format!("{major}.{minor}.{patch}")
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
         members: Ok(Vec::new()),
         connection_ids: vec![7; 3],
         by_router: false,
+        has_outdated_fences: false,
     }
 }
 
@@ -47,6 +48,18 @@ fn old_versions_hold_one_lock_at_most() {
     ];
     for (version, severity) in versions {
         assert_found(facts(version, &[]), Topic::SeveralLocks, severity);
+    }
+}
+
+#[test]
+fn the_oldest_supported_versions_are_those_of_the_readme() {
+    for (too_old, oldest, named) in
+        [("5.7.19", "5.7.20", "MySQL 5.7.20 or newer"), ("10.4.34-MariaDB", "10.5.0-MariaDB", "MariaDB 10.5 or newer")]
+    {
+        assert_found(facts(too_old, &[]), Topic::Compatibility, Severity::Warning);
+        assert!(report(facts(too_old, &[])).to_string().contains(named));
+        assert_eq!(report(facts(oldest, &[])).max_severity(), Severity::Info);
+        assert!(include_str!("../../../README.md").contains(named), "{named}");
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod child;
 pub mod clusters;
 pub mod database;
+pub mod formats;
 pub mod logged;
 pub mod program;
 pub mod proxy;

@@ -1,0 +1,93 @@
+//! What an application does when it starts: two sets of migrations on one connection, beside other processes.
+
+use std::time::Duration;
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_named_lock::{
+    NamedLockError,
+    migration::{MIGRATIONS, MigrationError, MigrationExt},
+};
+use testkit::{formats::*, world::*};
+
+use crate::stage::*;
+
+testkit::trials![
+    one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed,
+    one_async_wrapper_runs_both_sets_in_any_order,
+    an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded,
+    the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was,
+    no_migration_follows_a_failed_one_on_its_connection,
+    a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another,
+];
+
+fn wrapper(database: &Database) -> AsyncConnectionWrapper<AsyncMysqlConnection> {
+    AsyncConnectionWrapper::establish(&database.tcp_url()).unwrap()
+}
+
+fn run_both(conn: &mut impl MigrationExt, is_crate_first: bool) {
+    for is_crate in [is_crate_first, !is_crate_first] {
+        let ran = match is_crate {
+            true => conn.run_pending_migrations_locked(MIGRATIONS, SOON),
+            false => conn.run_pending_migrations_locked(source(&three_tables()), SOON),
+        };
+        assert_eq!(ran.unwrap().len(), 3);
+    }
+}
+
+fn one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed() {
+    for is_crate_first in [true, false] {
+        let database = database_of(FIRST_RELEASE);
+        let pool = database.pool_of_one();
+        let before = id(&mut pool.get().unwrap());
+        run_both(&mut pool.get().unwrap(), is_crate_first);
+        assert_ne!(id(&mut pool.get().unwrap()), before);
+    }
+}
+
+fn one_async_wrapper_runs_both_sets_in_any_order() {
+    for is_crate_first in [true, false] {
+        let database = database_of(FIRST_RELEASE);
+        run_both(&mut wrapper(&database), is_crate_first);
+        assert_eq!(number(&mut database.connect(), "SELECT COUNT(checks) AS number FROM named_lock_fences"), Some(2));
+    }
+}
+
+fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
+    let database = database_of(FIRST_RELEASE);
+    let mut old = database.connect();
+    old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
+    let outcome = wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON);
+    assert!(matches!(outcome, Err(MigrationError::Failed { .. })), "{outcome:?}");
+    old.batch_execute("COMMIT").unwrap();
+    assert_eq!(wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 1);
+}
+
+fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
+    let database = database_of(FIRST_RELEASE);
+    let mut conn = database.pool_of_one().get().unwrap();
+    conn.batch_execute("SET lock_wait_timeout = 77").unwrap();
+    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let timeout = "SELECT CAST(@@lock_wait_timeout AS SIGNED) AS number";
+    assert_eq!(conn.transaction(|conn| QueryResult::Ok(number(conn, timeout))), Ok(Some(77)));
+}
+
+fn no_migration_follows_a_failed_one_on_its_connection() {
+    let database = database();
+    let mut conn = database.pool_of_one().get().unwrap();
+    conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
+    assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    let refused = conn.run_pending_migrations_locked(MIGRATIONS, SOON);
+    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+}
+
+fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
+    let (database, theirs) = (database(), three_tables());
+    database.connect().run_pending_migrations_locked(source(&theirs), SOON).unwrap();
+    let _migrating = hold_elsewhere(&lock_name(&database));
+    let mut conn = database.connect();
+    assert_eq!(conn.run_pending_migrations_locked(source(&theirs), Duration::ZERO).unwrap(), []);
+    let pending = conn.run_pending_migrations_locked(MIGRATIONS, Duration::ZERO);
+    assert!(matches!(pending, Err(MigrationError::Lock(NamedLockError::Timeout { .. }))), "{pending:?}");
+}

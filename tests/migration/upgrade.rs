@@ -1,0 +1,170 @@
+//! Databases of earlier releases open with every row, also beside processes of those releases.
+
+use std::thread;
+
+use diesel::{connection::SimpleConnection, migration::MigrationSource, mysql::Mysql, prelude::*};
+use diesel_migrations::{FileBasedMigrations, MigrationHarness};
+use diesel_named_lock::{
+    LockName, NamedLock, NamedLockExt,
+    fence::{self, FenceError},
+    job::{JobError, JobOutcome, SingletonJob},
+    migration::{MIGRATIONS, MigrationExt},
+};
+use testkit::{formats::*, world::*};
+
+use crate::stage::*;
+
+testkit::trials![
+    an_upgrade_keeps_every_row_of_each_release,
+    tables_that_were_made_by_hand_are_adopted,
+    the_sql_of_the_upgrade_guide_works_and_migrations_can_follow,
+    an_application_that_dropped_the_unused_fence_table_still_starts,
+    a_check_on_the_first_format_names_the_fix,
+    an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated,
+    a_failed_copy_of_old_sql_is_not_advised_to_be_undone,
+    everything_is_reverted_with_or_without_an_upgrade,
+    the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_application,
+    an_old_process_finds_nothing_pending_after_the_upgrade,
+    lock_names_and_their_order_are_those_of_every_release,
+];
+
+/// Issues a token of `report`, checks it, and returns it.
+fn checked_token(database: &Database) -> Result<u64, FenceError> {
+    database.connect().with_named_lock("report", PATIENCE, |conn| {
+        let token = fence::next_token(conn, "report")?;
+        conn.transaction(|conn| fence::check(conn, "report", token))?;
+        Ok(token.get())
+    })
+}
+
+fn upgrade(database: &Database) {
+    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+}
+
+fn upgrade_by_copied_folders(database: &Database) {
+    database.connect().run_pending_migrations(FileBasedMigrations::from_path("migrations").unwrap()).unwrap();
+}
+
+fn run_sql_of(page: &str, conn: &mut MysqlConnection) {
+    let (_, rest) = page.split_once("```sql\n").expect("SQL in the page");
+    conn.batch_execute(rest.split_once("```").expect("its end").0).unwrap();
+}
+
+fn an_upgrade_keeps_every_row_of_each_release() {
+    for release in RELEASES {
+        for upgrade in [upgrade, upgrade_by_copied_folders] {
+            let database = database_of(release);
+            let before = stored_rows(&database);
+            upgrade(&database);
+            assert_eq!((before.len(), &before), (5, &stored_rows(&database)), "{release}");
+            assert_eq!(checked_token(&database).unwrap(), 4);
+            let run = |key| {
+                let job = SingletonJob::new("invoices").unwrap().once_for(key);
+                job.run(&mut database.connect(), |_| Ok::<_, JobError>(())).unwrap()
+            };
+            assert!(matches!((run("monday"), run("tuesday")), (JobOutcome::NotDue { .. }, JobOutcome::Ran(()))));
+        }
+    }
+}
+
+fn tables_that_were_made_by_hand_are_adopted() {
+    for release in RELEASES {
+        let database = database_of(release);
+        database.connect().batch_execute("DROP TABLE __diesel_schema_migrations").unwrap();
+        upgrade(&database);
+        assert_eq!(checked_token(&database).unwrap(), 4);
+    }
+    let database = database();
+    for migration in MigrationSource::<Mysql>::migrations(&MIGRATIONS).unwrap() {
+        migration.run(&mut database.connect()).unwrap();
+    }
+    assert_eq!(checked_token(&database).unwrap(), 1);
+    upgrade(&database);
+    assert_eq!(checked_token(&database).unwrap(), 2);
+}
+
+fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
+    let database = database_of(FIRST_RELEASE);
+    run_sql_of(include_str!("../../docs/upgrading.md"), &mut database.connect());
+    assert_eq!(checked_token(&database).unwrap(), 4);
+    upgrade(&database);
+    assert_eq!(checked_token(&database).unwrap(), 5);
+}
+
+fn an_application_that_dropped_the_unused_fence_table_still_starts() {
+    let database = database_of("915f84b");
+    database.connect().batch_execute("DROP TABLE named_lock_fences").unwrap();
+    upgrade(&database);
+    assert_eq!(applied(&database).len(), 3);
+}
+
+fn a_check_on_the_first_format_names_the_fix() {
+    let error = checked_token(&database_of(FIRST_RELEASE)).unwrap_err();
+    assert!(matches!(error, FenceError::OutdatedTable { .. }), "{error:?}");
+    assert!(error.to_string().contains("migration::MIGRATIONS"), "{error}");
+}
+
+fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
+    let database = database_of(FIRST_RELEASE);
+    let (mut old, mut new) = (database.connect(), database.connect());
+    old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token WHERE name = 'report'").unwrap();
+    let upgrading = thread::spawn(move || new.run_pending_migrations_locked(MIGRATIONS, SOON));
+    wait_until("the upgrade to give up", || upgrading.is_finished());
+    let error = upgrading.join().unwrap().unwrap_err().to_string();
+    assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+    old.batch_execute("COMMIT").unwrap();
+    upgrade(&database);
+    assert_eq!(checked_token(&database).unwrap(), 4);
+}
+
+fn a_failed_copy_of_old_sql_is_not_advised_to_be_undone() {
+    let database = database_of(FIRST_RELEASE);
+    let copy = migrations(&[("1_locks", "CREATE TABLE named_lock_fences (name INT)", "")]);
+    let error = database.connect().run_pending_migrations_locked(source(&copy), SOON).unwrap_err().to_string();
+    assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+}
+
+fn everything_is_reverted_with_or_without_an_upgrade() {
+    for release in RELEASES {
+        for is_upgraded in [false, true] {
+            let database = database_of(release);
+            if is_upgraded {
+                upgrade(&database);
+            }
+            database.connect().revert_all_migrations_locked(MIGRATIONS, SOON).unwrap();
+            assert_eq!(applied(&database), [""; 0]);
+            assert!(!database.has_table("named_lock_fences") && !database.has_table("named_lock_ledger"));
+        }
+        let database = database_of(release);
+        database.connect().revert_all_migrations_locked(migrations_of(release), SOON).unwrap();
+        assert_eq!(applied(&database), [""; 0]);
+    }
+}
+
+fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_application() {
+    let (database, theirs) = (database_of(FIRST_RELEASE), migrations(&[("2026-01-01-000000_one", "DO 1", "DO 1")]));
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
+    assert_eq!(conn.revert_last_migration_locked(source(&theirs), SOON).unwrap().to_string(), "20260101000000");
+    assert_eq!(stored_rows(&database).len(), 5);
+}
+
+/// `tests/install/run` also runs the old releases themselves.
+fn an_old_process_finds_nothing_pending_after_the_upgrade() {
+    for release in RELEASES {
+        let database = database_of(release);
+        upgrade(&database);
+        assert!(!database.connect().has_pending_migration(migrations_of(release)).unwrap());
+    }
+}
+
+/// Processes of two releases exclude each other only if they agree on these.
+fn lock_names_and_their_order_are_those_of_every_release() {
+    let hashed = LockName::hashed("diesel-migrations:shop");
+    assert_eq!(hashed, "diesel-migrations:shop#2fbd3c597539c6aae67fc62ae8f724b2");
+    let database = database();
+    assert_eq!(LockName::hashed(&format!("diesel-migrations:{}", database.name)), *lock_name(&database));
+    assert_eq!(LockName::scoped("shop", "stock").unwrap(), "shop:stock");
+    assert_eq!(NamedLock::all_of(["é", "B", "a", "_"]).unwrap().names(), ["_", "a", "B", "é"]);
+    assert_eq!(SingletonJob::new("invoices").unwrap().once_for("monday").name(), "invoices");
+}

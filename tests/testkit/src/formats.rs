@@ -1,0 +1,31 @@
+//! Databases as the releases of this crate left them, from `tests/formats`.
+
+use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
+use diesel_migrations::{FileBasedMigrations, MigrationHarness};
+
+use crate::database::{Database, database};
+
+pub const FIRST_RELEASE: &str = "491ff8d";
+pub const RELEASES: [&str; 2] = [FIRST_RELEASE, "915f84b"];
+
+pub fn migrations_of(release: &str) -> FileBasedMigrations {
+    FileBasedMigrations::from_path(format!("{}/../formats/{release}", env!("CARGO_MANIFEST_DIR"))).expect("a release")
+}
+
+/// Returns a database that this release has migrated and used. The last token of `report` is 3.
+pub fn database_of(release: &str) -> Database {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations(migrations_of(release)).expect("the migrations of a release");
+    conn.batch_execute(include_str!("../../formats/rows.sql")).expect("rows");
+    database
+}
+
+/// Returns every row of both tables, with the columns that all releases have.
+pub fn stored_rows(database: &Database) -> Vec<String> {
+    let query = "SELECT CONCAT_WS('|', HEX(name), token) FROM named_lock_fences UNION ALL
+                 SELECT HEX(CONCAT_WS('|', job, job_key, runs, started_at, counts_from, ended_at, error, host, process_id,
+                                      connection_id))
+                 FROM named_lock_ledger ORDER BY 1";
+    sql::<Text>(query).load(&mut database.connect()).expect("both tables")
+}
