@@ -1,9 +1,18 @@
 # shellcheck shell=bash
-# What is checked without a server. To be sourced by tests/run. What can't be had on a machine is told at the end, and fails
-# nothing.
+# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end, and fails nothing.
 
-# Beside the integration tests: it gets what they leave of the processors, which is a lot.
+# Runs a command under a title. A failure is kept for the end, so that the other checks still run.
+step() {
+    local title=$1 log=$logs/${1//[^a-zA-Z0-9.]/-}.log
+    say "$title"
+    "${@:2}" >"$log" 2>&1 || printf 'FAILED: %s\n%s\n' "$title" "$(tail -n 60 "$log" | sed 's/^/    /')" >>"$logs/failures"
+}
+
 check() {
+    local server workspace=(--workspace)
+    # What these draw in takes minutes to build.
+    [ -n "$all_checks" ] || workspace+=(--exclude={async-only,pictures,'*-model'})
+    # The suites that already run keep their priority.
     renice -n 10 $$ >/dev/null
     step "formatting" cargo fmt --all --check
     step "lints" cargo clippy "${workspace[@]}" --all-targets --all-features -- -D warnings
@@ -11,7 +20,23 @@ check() {
     step "unit tests" cargo test "${packages[@]}" --lib --bins --all-features
     step "prose" cargo test --package prose
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
+    [ ${#releases[@]} -eq 0 ] || for server in "${servers[@]}" "${other_servers[@]}"; do facts_with_newer_client_on "$server"; done
     [ -z "$all_checks" ] || check_the_rest
+}
+
+# What servers do, and the client library with them, once more with that of MariaDB 11.8.
+facts_with_newer_client_on() {
+    local title="facts of $1 with the client library of MariaDB 11.8" runner facts
+    if [[ $(has_client_library) == libmariadb* ]] && runner=$(with_client_library_of mariadb-11.8); then
+        runner=[$(sed 's/.*/"&"/' <<<"$runner" | paste -sd,)]
+        facts=(env "TEST_SERVER=$1" cargo test --config "target.'cfg(all())'.runner = $runner" --test behaviour --all-features -- facts::)
+        # Programs of a system whose C library is newer don't run with this one.
+        if "${facts[@]}" --list >/dev/null 2>&1; then
+            step "$title" "${facts[@]}"
+            return
+        fi
+    fi
+    untested "$title: it doesn't run here"
 }
 
 check_the_rest() {
@@ -21,6 +46,10 @@ check_the_rest() {
     step "an async application links no C library" links_no_c_library
     step "recipes: formatting" cargo fmt --manifest-path tests/recipes/Cargo.toml --check
     step "recipes: lints" cargo clippy --manifest-path tests/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
+    for server in "${servers[@]}"; do
+        step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/recipes/Cargo.toml --target-dir "$target/recipes"
+    done
+    if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
     step "model of the queue" cargo test --package queue-model
     step "model of permits" cargo test --package permit-model
     step "model of the quorum" cargo test --release --package quorum-model
@@ -40,31 +69,23 @@ links_no_c_library() {
 # says it works with, licences, known vulnerabilities, and whether a new version breaks the last one.
 check_package() {
     rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-    target=$(target_folder)
-    package=$logs/package
+    package=$(mktemp -d)
     step "the package" unpack_package
+    step "installation and upgrade" tests/install/run "$package" "${servers[@]}"
     if rustup run "$rust" cargo --version || rustup toolchain install "$rust" --profile minimal; then
         step "the package with Rust $rust" package_with_oldest_rust
     else
         untested "Rust $rust: rustup can't install it"
     fi
     step "the package with the oldest dependencies" package_with_oldest_dependencies
-    say "an application made as the README says"
-    install_as_in_readme || lines+=("OUTDATED: what the README says about \`cargo add\` fails with the newest releases")
     check_dependencies
     check_compatibility
-}
-
-# With the newest releases of Diesel and diesel-async. They come when they want, so this fails nothing.
-install_as_in_readme() {
-    local commands
-    commands=$(sed -n "/^cargo add/{s|diesel-named-lock|--path '$PWD' &|;p}" README.md)
-    cargo new --quiet --vcs none "$logs/app" && (cd "$logs/app" && bash -ec "$commands" && cargo generate-lockfile)
+    rm -rf "$package"
 }
 
 unpack_package() {
-    cargo package --no-verify --allow-dirty && mkdir "$package" &&
-        tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1
+    rm -f "$target"/package/*.crate
+    cargo package --no-verify --allow-dirty &&  tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1 --touch
 }
 
 # The library and the program only: the tests' dependencies need a newer Rust.
@@ -80,7 +101,7 @@ check_unpacked() { (cd "$package" && cargo check --locked --lib --bins --all-fea
 
 # `deny.toml` says what is allowed.
 check_dependencies() {
-    if ! need_cargo_deny; then
+    if ! need_tool cargo-deny; then
         untested "licences and vulnerabilities of the dependencies: cargo-deny can't be had"
         return
     fi
@@ -92,29 +113,11 @@ check_dependencies() {
     fi
 }
 
-# With the last version on crates.io.
+# As a minor release, since the step from 0.1 to 0.2 would otherwise excuse every break.
 check_compatibility() {
-    if ! cargo info --quiet --registry crates-io diesel-named-lock >/dev/null 2>&1; then
-        untested "compatibility with the last version: crates.io has none"
-    elif ! need_cargo_semver_checks; then
-        untested "compatibility with the last version: cargo-semver-checks can't be had"
+    if need_tool cargo-semver-checks; then
+        step "compatibility with 915f84b" cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 915f84b --release-type minor
     else
-        step "compatibility with the last version" cargo semver-checks --all-features
+        untested "compatibility with 915f84b: cargo-semver-checks can't be installed"
     fi
 }
-
-# conda-forge has it built. To build it takes minutes.
-need_cargo_deny() {
-    PATH=$target/tools/bin:$target/cargo-deny/bin:$PATH
-    ! has cargo-deny || return 0
-    say "installing cargo-deny"
-    { has micromamba && micromamba create --quiet --yes --prefix "$target/cargo-deny" --channel conda-forge cargo-deny; } ||
-        cargo install --locked --root "$target/tools" cargo-deny
-}
-
-need_cargo_semver_checks() {
-    PATH=$target/tools/bin:$PATH
-    has cargo-semver-checks || cargo install --locked --root "$target/tools" cargo-semver-checks
-}
-
-untested() { lines+=("NOT TESTED: $1"); }

@@ -1,0 +1,113 @@
+# shellcheck shell=bash
+# Builds the test programs and runs several at once, since most tests wait most of the time. To be sourced by tests/run.
+
+# These need only a URL, apart from the tests in `private_server_tests`.
+portable_suites=(behaviour nonblocking pool permits job fence leadership migration)
+private_server_tests=(
+    a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_answer after_a_crash
+    after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
+    what_the_work_left_uncommitted_is_there
+)
+feature_suites=(quorum cli operator "${portable_suites[@]}")
+# The parts of those suites that only --full runs.
+expensive_tests=(clusters:: galera:: group:: haproxy:: router:: storm::)
+
+# Always named together: with others, Cargo would build their dependencies once more, with other features.
+packages=(--package diesel-named-lock --package test-server)
+cores=$(getconf _NPROCESSORS_ONLN)
+workers=4
+client=
+planned=()
+
+# Builds the suites of these names, with the client library $client, and lists them in `built`.
+build() {
+    say "building the tests${client:+ with the $client client library}, which takes minutes the first time"
+    cargo build --quiet --message-format json-render-diagnostics "${packages[@]}" --bins "${@/#/--test=}" \
+        --all-features ${client:+--features "mysqlclient-sys/$client"} |
+        sed -nE 's/.*"kind":\["test"\].*"name":"([^"]*)".*"executable":"([^"]*)".*/\1 \2/p' >"$logs/programs"
+    read -ra built <<<"$(cut -d' ' -f1 "$logs/programs" | tr '\n' ' ')"
+    [ ${#built[@]} -gt 0 ] || fail "cargo has built no test program"
+}
+
+# $1: a server; $2: arguments for the test programs; then suites.
+plan() {
+    local server=$1 options=$2 title="the given server" suite
+    if [ "$server" != given ]; then
+        title=$("$target/debug/test-server" "$server") || fail "the server $server doesn't start"
+        # Its first line begins with the product and the version.
+        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}
+    fi
+    for suite in "${@:3}"; do planned+=("$server|$title|$suite|$options"); done
+}
+
+plan_on_release() {
+    local options=${expensive_tests[*]/#/--skip }
+    # On MySQL 5.7, a killed session may hang if a client connects at that moment. So nothing may connect beside a KILL.
+    [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip whatever_is_killed"
+    plan "$1" "$options" "${feature_suites[@]:1}"
+    # Most other tests of the quorum start three servers each.
+    plan "$1" "$options costs:: home::" quorum
+}
+
+plan_on_url() {
+    given_url=$1
+    plan given "${private_server_tests[*]/#/--skip } ${expensive_tests[*]/#/--skip }" "${portable_suites[@]}"
+    # The suites share this server, and its limit of connections.
+    workers=1 cores=1
+}
+
+start_suites() {
+    local worker index claims
+    claims=$(mktemp -d "$logs/claims.XXXXXX")
+    running=()
+    # Job control gives each worker a process group, so that an interrupted run can end it with its tests.
+    set -m
+    for ((worker = 0; worker < workers; worker++)); do
+        for index in "${!planned[@]}"; do
+            if mkdir "$claims/$index" 2>/dev/null; then run_suite "${planned[index]}"; fi
+        done &
+        running+=($!)
+    done
+    set +m
+    trap 'kill -- "${running[@]/#/-}" 2>/dev/null' EXIT
+}
+
+finish_suites() {
+    local worker
+    for worker in "${running[@]}"; do wait "$worker"; done
+    trap - EXIT
+    planned=()
+}
+
+run_suite() {
+    local server title suite options log passed failed status=0 start=$SECONDS
+    IFS='|' read -r server title suite options <<<"$1"
+    log=$logs/$server${client:+-$client}-$suite.log
+    [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
+    # shellcheck disable=SC2086 # The options are words.
+    TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} "$(sed -n "s/^$suite //p" "$logs/programs")" \
+        $options "${arguments[@]}" >"$log" 2>&1 || status=$?
+    [ -z "$torture" ] || cat "$log"
+    read -r passed failed <<<"$(awk '/^test result: / { passed = $4; failed = $6 } END { print passed + 0, failed + 0 }' "$log")"
+    if [ "$status" != 0 ]; then
+        failed=$((failed > 0 ? failed : 1))
+        echo "FAILED on $title: $suite, with status $status$(failures <"$log")" >>"$logs/failures"
+    fi
+    printf '%s\t%d\t%d\n' "$title" "$passed" "$failed" >>"$logs/results"
+    say "$title, $suite: $passed passed, $failed failed ($((SECONDS - start)) s)"
+}
+
+# Prints the failed tests of a log, each with the end of its message and without its backtrace.
+failures() {
+    awk '
+        function flush(  line) {
+            for (line = size > 12 ? size - 11 : 1; line <= size; line++) print "    " substr(message[line], 1, 300)
+            size = 0
+        }
+        BEGIN { print "" }
+        /^---- .+ ----$/ { flush(); print "  " $2; reads = listed = 1; next }
+        /^failures:$/ { flush(); reads = listed = 0 }
+        /^(stack backtrace:|note: )/ { reads = 0 }
+        /panicked at |^Error: / { reads = listed }
+        reads && NF { message[++size] = $0 }'
+}
