@@ -274,7 +274,10 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
                 let mut tally = Tally::default();
                 while start.elapsed() < Duration::from_secs(1) || (!tally.has_both() && start.elapsed() < PATIENCE) {
                     // On MariaDB 10.5, `KILL QUERY` strikes no statement that does not wait.
-                    tally.add(lock.run(conn, |conn| Ok(conn.batch_execute("SELECT SLEEP(0.0005)")?)));
+                    // On MySQL 5.7, an interrupted `SLEEP` only returns 1.
+                    let sleep =
+                        diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
+                    tally.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));
                 }
                 dry.store(true, Ordering::Relaxed);
                 assert_eq!(tally.broken, 0, "{tally:?}");
