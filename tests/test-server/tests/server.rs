@@ -181,7 +181,7 @@ fn a_server_that_is_not_there_is_an_error() {
 
 #[test]
 fn an_unknown_product_is_refused() {
-    assert!(refusal(&[("TEST_SERVER", "sqlite")]).contains("`mariadb-11.8` or `mysql`"));
+    assert!(refusal(&[("TEST_SERVER", "sqlite")]).contains("`mysql-8.0` or `mysql-8.4`"));
 }
 
 #[test]
