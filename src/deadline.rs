@@ -56,6 +56,11 @@ impl Deadline {
         self.timeout != Timeout::After(Duration::ZERO)
     }
 
+    /// Whether the caller has waited in vain. One that does not wait always gets its one attempt.
+    pub(crate) fn has_expired(self) -> bool {
+        self.waits() && self.has_passed()
+    }
+
     pub(crate) fn has_passed(self) -> bool {
         self.remaining() == Timeout::After(Duration::ZERO)
     }

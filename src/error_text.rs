@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use crate::{connection_id::ConnectionId, holder::SessionInfo, name::LockName};
 
+/// Returns the start of an input that may have any length.
+pub(crate) fn excerpt(input: &str) -> String {
+    input.char_indices().nth(100).map_or_else(|| input.to_owned(), |(end, _)| format!("{}…", &input[..end]))
+}
+
 pub(crate) fn held_by(holder: &Option<Box<SessionInfo>>) -> String {
     holder.as_ref().map_or_else(String::new, |holder| format!(", held by {holder}"))
 }

@@ -135,6 +135,7 @@ mod watch;
 pub use blocking::{ext::NamedLockExt, guard::NamedLockGuard, pool, watched::WatchedGuard};
 pub use connection_id::ConnectionId;
 #[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
+#[deprecated(since = "0.2.0", note = "see the guide `upgrading`")]
 #[doc(hidden)]
 pub use deprecated::*;
 #[cfg(feature = "blocking")]

@@ -85,6 +85,9 @@ impl NamedLock {
     /// Costs two round trips for every ten locks, or for the rest of them: one statement acquires up to ten free locks, and one
     /// releases them. A lock that is not free is waited for by a statement of its own, and then the next ten follow.
     ///
+    /// It is meant for up to some hundred names: a server takes longer for each lock the more a session holds. Beyond 100 names, the timeout
+    /// also ends the acquire of free locks, unless it is zero. Releasing those acquired so far comes on top.
+    ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLock, NamedLockError};

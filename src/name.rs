@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use self::folding::folded;
 use self::text::Text;
+use crate::error_text::excerpt;
 
 /// The name of a lock, checked once and cheap to clone.
 ///
@@ -56,7 +57,7 @@ pub enum InvalidName {
     Empty,
     /// The name has more than 64 characters.
     #[non_exhaustive]
-    #[error("lock name {name:?} has {chars} characters, more than 64: shorten it, or use `LockName::hashed`")]
+    #[error("lock name {:?} has {chars} characters, more than 64: shorten it, or use `LockName::hashed`", excerpt(.name))]
     TooLong {
         /// The name as given.
         name: String,
@@ -66,8 +67,8 @@ pub enum InvalidName {
     /// The name has a character that the server does not accept in a name.
     #[non_exhaustive]
     #[error(
-        "lock name {name:?} contains {character:?}: NUL and characters above U+FFFF can't be in a name; \
-         use `LockName::hashed` for arbitrary text"
+        "lock name {:?} contains {character:?}: NUL and characters above U+FFFF can't be in a name; \
+         use `LockName::hashed` for arbitrary text", excerpt(.name)
     )]
     Character {
         /// The name as given.
@@ -77,7 +78,7 @@ pub enum InvalidName {
     },
     /// The scope of [`LockName::scoped`] is empty or contains the separator `:`.
     #[non_exhaustive]
-    #[error("scope {scope:?} of a lock name is not valid: it must not be empty or contain `:`")]
+    #[error("scope {:?} of a lock name is not valid: it must not be empty or contain `:`", excerpt(.scope))]
     Scope {
         /// The scope as given.
         scope: String,

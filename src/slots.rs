@@ -53,7 +53,14 @@ impl Slots {
     }
 
     /// The same as names of one section, in the order in which it acquires them.
+    ///
+    /// A writer takes the last slot first. Readers seldom hold it, so they can tell a writer that waits from a reader that passes the
+    /// turnstile. Behind the turnstile, the order can't cause a deadlock.
     pub(crate) fn all_names(&self) -> Names {
-        Names::Several(self.names.clone())
+        let mut names = self.names.to_vec();
+        if self.kind == FamilyKind::Shared {
+            names[1..].rotate_right(1);
+        }
+        names.into()
     }
 }

@@ -72,7 +72,7 @@ check_package() {
     package=$(mktemp -d)
     step "the package" unpack_package
     step "installation and upgrade" tests/install/run "$package" "${servers[@]}"
-    if rustup run "$rust" cargo --version || rustup toolchain install "$rust" --profile minimal; then
+    if rustup run "$rust" cargo --version >/dev/null 2>&1 || rustup toolchain install "$rust" --profile minimal; then
         step "the package with Rust $rust" package_with_oldest_rust
     else
         untested "Rust $rust: rustup can't install it"

@@ -324,6 +324,11 @@ need_ruby_client() {
     ruby -e 'require "mysql2"' 2>/dev/null || install_packages "Ruby with mysql2" ruby-mysql2
 }
 
+need_network_namespaces() {
+    has ip || install_packages "the program ip" iproute2
+    unshare -rn ip link add type veth
+}
+
 has_venv() { python3 -c 'import ensurepip' 2>/dev/null; }
 
 # In the virtual environment $1, what the file $2 lists.

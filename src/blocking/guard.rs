@@ -225,7 +225,7 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
         self.begun.as_ref().expect(NOT_RELEASED)
     }
 
-    fn begun_mut(&mut self) -> &mut Begun<Owned<C>> {
+    pub(crate) fn begun_mut(&mut self) -> &mut Begun<Owned<C>> {
         self.begun.as_mut().expect(NOT_RELEASED)
     }
 }

@@ -91,6 +91,10 @@ impl<P: Connection> Begun<P> {
         resume(&mut **conn, hold.inside(), self.waited)
     }
 
+    pub(crate) fn require_primary(&mut self) {
+        self.guarded.1.require_primary();
+    }
+
     pub(crate) fn conn(&mut self) -> &mut P::Target {
         &mut self.guarded.0
     }

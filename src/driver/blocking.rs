@@ -17,11 +17,13 @@ use diesel::{
 };
 
 use super::{
-    Driver,
+    Driver, cache,
+    error_number::error_number,
     status::{self, NamedLockConnection},
 };
 use crate::statement::{
     Statement,
+    ask_again::Failed,
     kill::{KillOwn, kill_own},
     select::Select,
 };
@@ -33,15 +35,19 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
     where
         Mysql: QueryMetadata<S::SqlType>,
     {
-        let row = match statement.is_cached() {
-            true => status::forgetting_failures(conn, |conn| first_row(conn, statement)),
-            false => first_row(conn, statement),
-        };
-        row.map(|row| statement.read(row))
+        query(conn, statement, |_, error| error)
+    }
+
+    /// The number is read before the cache is emptied, which would overwrite it.
+    async fn ask_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    where
+        Mysql: QueryMetadata<S::SqlType>,
+    {
+        query(conn, statement, |conn, error| Failed { number: ready(error_number::<Self, C>(conn, &error)), error })
     }
 
     async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
-        status::forgetting_failures(conn, |conn| conn.execute_returning_count(&statement)).map(drop)
+        conn.execute_returning_count(&statement).map(drop)
     }
 
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
@@ -50,14 +56,16 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
         R: FromSqlRow<Q::SqlType, Mysql>,
         Mysql: QueryMetadata<Q::SqlType>,
     {
-        status::forgetting_failures(conn, |conn| {
-            let rows = conn.load(query)?;
-            rows.map(|row| R::build_from_row(&row?).map_err(Error::DeserializationError)).collect()
-        })
+        let rows = conn.load(query)?;
+        rows.map(|row| R::build_from_row(&row?).map_err(Error::DeserializationError)).collect()
     }
 
     async fn change<S: QueryFragment<Mysql> + QueryId>(conn: &mut C, statement: S) -> QueryResult<usize> {
-        status::forgetting_failures(conn, |conn| conn.execute_returning_count(&statement))
+        conn.execute_returning_count(&statement)
+    }
+
+    fn clear_cache(conn: &mut C) {
+        cache::clear(conn);
     }
 
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {
@@ -97,6 +105,19 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
     fn mark_broken(conn: &mut C) {
         status::mark_broken(conn);
     }
+}
+
+fn query<C: NamedLockConnection, S: Statement, E>(
+    conn: &mut C,
+    statement: &S,
+    explain: impl FnOnce(&mut C, Error) -> E,
+) -> Result<S::Answer, E>
+where
+    Mysql: QueryMetadata<S::SqlType>,
+{
+    let send = |conn: &mut C| first_row(conn, statement).map_err(|error| explain(conn, error));
+    let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { send(conn) };
+    row.map(|row| statement.read(row))
 }
 
 fn first_row<C: NamedLockConnection, S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Row>

@@ -7,6 +7,8 @@ use crate::statement::diagnostics::{ErrorNumber, GET_DIAGNOSTICS};
 
 pub(crate) const UNKNOWN_COLUMN: i32 = 1054;
 pub(crate) const DEADLOCK: i32 = 1213;
+/// A write was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
+pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
 
 /// Returns the number of `error`, with which the last statement of this session failed, if the server can still be asked. Call it right after
 /// the failure.

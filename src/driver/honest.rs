@@ -126,8 +126,10 @@ scripted! {
 
 mod slots;
 
+impl Scripted for crate::statement::read_only::IsReadOnly {}
+
 #[cfg(feature = "fence")]
-impl Scripted for crate::statement::fence::AskToken<'_> {}
+impl<const RESET: bool> Scripted for crate::statement::fence::AskToken<'_, RESET> {}
 #[cfg(feature = "fence")]
 impl Scripted for crate::statement::fence::NewestToken<'_> {}
 

@@ -1,6 +1,7 @@
 //! The drivers, which send statements, and the access to Diesel's inner state.
 
 pub(crate) mod blocking;
+pub(crate) mod cache;
 pub(crate) mod error_number;
 #[cfg(test)]
 pub(crate) mod honest;
@@ -22,31 +23,52 @@ use diesel::{
     result::QueryResult,
 };
 
-use crate::statement::Statement;
+use crate::statement::{Statement, ask_again::Failed};
+
+/// How long a server may take for an answer, beyond a wait for a lock, before its connection counts as dead.
+pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// The operations that the protocol needs on a connection of type `C`.
 ///
 /// The implementing types are empty, and the connection is an argument: a driver that borrowed the connection would make the
 /// futures of async callers not `Send` (rust-lang/rust#100013).
 pub(crate) trait Driver<C> {
+    /// Whether a statement can be cancelled, or given up after a time limit.
+    const IS_ASYNC: bool = false;
+
     /// Sends a question and reads its answer. If it fails, what the connection has prepared is dropped.
     async fn ask<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>;
 
-    /// Executes a statement that has no answer. If it fails, what the connection has prepared is dropped.
+    /// The same, and a failure comes with the server's error number.
+    async fn ask_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    where
+        Self: Sized,
+        Mysql: QueryMetadata<S::SqlType>,
+    {
+        match Self::ask(conn, statement).await {
+            Ok(answer) => Ok(answer),
+            Err(error) => Err(Failed { number: error_number::error_number::<Self, C>(conn, &error).await, error }),
+        }
+    }
+
+    /// Executes a statement that has no answer.
     async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()>;
 
-    /// Sends a query and reads all its rows. If it fails, what the connection has prepared is dropped.
+    /// Sends a query that is not cached, and reads all its rows.
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + QueryFragment<Mysql> + QueryId,
         R: FromSqlRow<Q::SqlType, Mysql>,
         Mysql: QueryMetadata<Q::SqlType>;
 
-    /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects. If it
-    /// fails, what the connection has prepared is dropped.
+    /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
     async fn change<S: QueryFragment<Mysql> + QueryId>(conn: &mut C, statement: S) -> QueryResult<usize>;
+
+    /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read. libmysqlclient would otherwise
+    /// return the same error for ever.
+    fn clear_cache(_conn: &mut C) {}
 
     /// Executes text, for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;

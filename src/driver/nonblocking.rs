@@ -5,7 +5,7 @@ use std::{
     pin::pin,
     slice,
     sync::atomic::{AtomicU64, Ordering},
-    task::{Context, Waker},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -21,12 +21,12 @@ use diesel::{
 use diesel_async::TransactionManager;
 use futures_core::Stream;
 use tokio::{
-    task::unconstrained,
+    task::{consume_budget, unconstrained},
     time::{sleep, timeout},
 };
 
 use super::{
-    Driver,
+    ANSWER_LIMIT, Driver,
     out_of_step::OutOfStep,
     status::nonblocking::{self as status, NamedLockConnection},
 };
@@ -47,38 +47,31 @@ use crate::{
     },
 };
 
-/// How long a server may take for a trivial answer.
-///
-/// After a future of the application was dropped, the connection may be out of step with the server, and wait for an answer that never comes.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-
-/// The same for the `KILL` of the own session. After this time, the server has received it, or never will.
+/// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
 /// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfStep).
 pub(crate) struct Nonblocking;
 
 impl<C: NamedLockConnection> Driver<C> for Nonblocking {
+    const IS_ASYNC: bool = true;
+
     async fn ask<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
     {
         let number = next_number();
         let row = first_row(conn, NumberedSelect { statement, number });
-        let row = if statement.waits() { row.await } else { in_time(row).await };
-        let error = match row {
-            Ok((answered, row)) if answered == number => return Ok(statement.read(row)),
-            Ok(_) => OutOfStep::OtherAnswer.into(),
-            Err(error) => error,
-        };
-        if OutOfStep::is(&error) {
-            status::mark_broken(conn);
-        }
-        Err(error)
+        let answer = in_time(statement.wait(), row).await.and_then(|(answered, row)| match answered == number {
+            true => Ok(statement.read(row)),
+            false => Err(OutOfStep::OtherAnswer.into()),
+        });
+        answer.inspect_err(|error| mark_if_out_of_step(conn, error))
     }
 
     async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
-        in_time(conn.execute_returning_count(statement)).await.map(drop)
+        let executed = in_time(Duration::ZERO, conn.execute_returning_count(statement)).await;
+        executed.map(drop).inspect_err(|error| mark_if_out_of_step(conn, error))
     }
 
     /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
@@ -148,6 +141,12 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
     }
 }
 
+fn mark_if_out_of_step<C: NamedLockConnection>(conn: &mut C, error: &Error) {
+    if OutOfStep::is(error) {
+        status::mark_broken(conn);
+    }
+}
+
 /// Returns a number that no question of this process has had, and that is too large for the answer to another `SELECT`.
 fn next_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1 << 48);
@@ -176,11 +175,12 @@ fn read<'a, S: Statement>(row: &impl Row<'a, Mysql>) -> deserialize::Result<(u64
     Ok((number, S::Row::build_from_row(&row.partial_row(1..row.field_count()))?))
 }
 
-/// The last second begins only when the time before it has passed. A process that was stopped for longer gets it for answers that have arrived.
-async fn in_time<T>(answer: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
+/// Awaits the answer to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
+/// still gets the second, to read an answer that has arrived.
+async fn in_time<T>(wait: Duration, answer: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
     const LAST: Duration = Duration::from_secs(1);
     let mut answer = pin!(answer);
-    for limit in [ANSWER_LIMIT - LAST, LAST] {
+    for limit in [wait + ANSWER_LIMIT - LAST, LAST] {
         if let Ok(answer) = timeout(limit, &mut answer).await {
             return answer;
         }
@@ -188,7 +188,7 @@ async fn in_time<T>(answer: impl Future<Output = QueryResult<T>>) -> QueryResult
     Err(OutOfStep::Silent.into())
 }
 
-/// Closes a connection in any state, without waiting. A future that is polled once writes its statement to the socket.
+/// Closes a connection in any state, without waiting.
 ///
 /// This works if one of the statements of an acquire is prepared. Otherwise, the server is asked to kill the session. But that can't be sent
 /// while rows arrive, and is not read while the session waits for a lock.
@@ -196,6 +196,7 @@ pub(crate) fn close<C: NamedLockConnection>(conn: &mut C) {
     let name = LockName::new("closed").expect("it is short");
     let (lock, names) = (GetLock { name: &name, seconds: 0 }, slice::from_ref(&name));
     let slots = Slots::new(FamilyKind::Permits, &name, 1, Wanted::All);
+    block_socket_io();
     // The first poll may be used up by the rest of a dropped statement.
     hang_up(conn, &lock);
     hang_up(conn, &lock);
@@ -208,16 +209,23 @@ pub(crate) fn close<C: NamedLockConnection>(conn: &mut C) {
     hang_up(conn, &Enter::<16, false>(&slots));
     hang_up(conn, &Enter::<64, true>(&slots));
     hang_up(conn, &Enter::<64, false>(&slots));
-    poll_once(conn.batch_execute(&kill_own()));
+    let _ = poll_once(unconstrained(conn.batch_execute(&kill_own())));
 }
 
 fn hang_up<C: NamedLockConnection, S: Statement>(conn: &mut C, prepared: &S) {
-    poll_once(conn.execute_returning_count(WithoutTypes(prepared)));
+    let _ = poll_once(conn.execute_returning_count(WithoutTypes(prepared)));
 }
 
-fn poll_once(future: impl Future) {
-    // A task that has used up its budget would send nothing.
-    let _ = pin!(unconstrained(future)).poll(&mut Context::from_waker(Waker::noop()));
+/// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect outside a runtime.
+///
+/// A waiting session notices a closed socket only if no unread byte precedes the end, not even the closing alert of TLS.
+fn block_socket_io() {
+    const MORE_THAN_THE_BUDGET: usize = 1024;
+    (0..MORE_THAN_THE_BUDGET).find(|_| poll_once(consume_budget()).is_pending());
+}
+
+fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
+    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
 #[cfg(test)]
@@ -230,7 +238,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_was_stopped_still_reads_what_has_arrived() {
-        let answer = in_time(async {
+        let answer = in_time(Duration::ZERO, async {
             sleep(ROUND_TRIP).await;
             advance(10 * ANSWER_LIMIT).await;
             sleep(ROUND_TRIP).await;
@@ -241,7 +249,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_is_given_up() {
-        let answer = in_time(async {
+        let answer = in_time(Duration::ZERO, async {
             sleep(2 * ANSWER_LIMIT).await;
             Ok(())
         });

@@ -78,6 +78,7 @@ where
 {
     let mut attempts = Attempts::new();
     while let Err(error) = D::execute(conn, statement).await {
+        D::clear_cache(conn);
         attempts.failed::<D, C>(error).await?;
     }
     Ok(())

@@ -4,11 +4,10 @@
 pub(crate) mod nonblocking;
 
 use diesel::{
-    connection::{CacheSize, Instrumentation, LoadConnection, TransactionManager, TransactionManagerStatus},
+    connection::{Instrumentation, LoadConnection, TransactionManager, TransactionManagerStatus},
     mysql::Mysql,
     result::QueryResult,
 };
-use scopeguard::ScopeGuard;
 
 /// A Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
 ///
@@ -62,26 +61,6 @@ pub(crate) fn set_no_transaction<C: NamedLockConnection>(conn: &mut C) {
 /// Makes a pool close this connection at check-in. No I/O, and no statement can undo it.
 pub(crate) fn mark_broken<C: NamedLockConnection>(conn: &mut C) {
     C::TransactionManager::transaction_manager_status_mut(conn).set_in_error();
-}
-
-/// Drops every prepared statement of the connection.
-///
-/// Required after any failure of a cached statement, before anything else: with libmariadb, repeating a statement that failed after its
-/// metadata was sent waits for ever. Leaves the cache switched on, as Diesel has it by default.
-pub(crate) fn forget_statements<C: NamedLockConnection>(conn: &mut C) {
-    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
-    conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
-}
-
-/// Sends a statement, and drops what is prepared unless it succeeds, also if a hook of the application panics in it.
-pub(crate) fn forgetting_failures<C: NamedLockConnection, T>(
-    conn: &mut C,
-    send: impl FnOnce(&mut C) -> QueryResult<T>,
-) -> QueryResult<T> {
-    let mut conn = scopeguard::guard(conn, forget_statements);
-    let answer = send(*conn)?;
-    ScopeGuard::into_inner(conn);
-    Ok(answer)
 }
 
 /// Removes the application's hooks from the connection, because one of them panics.

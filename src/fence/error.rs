@@ -65,9 +65,11 @@ pub enum FenceError {
         name: LockName,
     },
 
-    /// The session that asked for a token does not hold the lock, or has set its `pseudo_thread_id` since.
+    /// The session that asked for a token does not hold the lock, or has set its `pseudo_thread_id` since. Or a proxy sends
+    /// reads and writes to different sessions.
     #[error(
-        "no fencing token for named lock `{name}`: this session does not hold it; call `next_token` in its section"
+        "no fencing token for named lock `{name}`: this session does not hold it; call `next_token` in its section, and not \
+         through a proxy that splits reads from writes"
     )]
     #[non_exhaustive]
     NotHeld {

@@ -126,7 +126,7 @@ impl fmt::Display for FencingToken {
 /// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that lock.
 ///
 /// The token is committed when this function returns. So it is spent, even if the closure fails, panics, or rolls back. A transaction that
-/// raw SQL has begun in this session is committed, too. Three round trips when warm.
+/// raw SQL has begun in this session is committed, too. Five round trips when warm.
 ///
 /// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction ends, for at most
 /// `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another connection.
@@ -152,8 +152,8 @@ impl fmt::Display for FencingToken {
 /// # Errors
 ///
 /// * Returns [`NamedLockError::InvalidName`] or [`FenceError::InTransaction`], before any I/O.
-/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. A token may have been spent, which makes the token of the lock's
-///   holder stale.
+/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. Behind a proxy that splits reads from writes, a token may have
+///   been spent.
 /// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that is behind the others, call it
 ///   again after a pause.
 #[cfg(feature = "blocking")]
@@ -169,7 +169,7 @@ pub fn next_token<C: NamedLockConnection>(
 ///
 /// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no newer token is issued:
 /// the next holder waits, and then sees what was written. Other checks of this lock wait, too. If the newer token comes from another node of a
-/// Galera cluster, nobody waits: this transaction fails, at the latest at its `COMMIT`. Two round trips.
+/// Galera cluster, nobody waits: this transaction fails, at the latest at its `COMMIT`. Four round trips.
 ///
 /// Transactions that check several locks may wait for each other in a circle. The server ends that with an error (Diesel's
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid it, always check in the same order. The

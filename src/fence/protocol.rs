@@ -6,10 +6,7 @@ use super::{FencingToken, error::FenceError};
 use crate::{
     driver::{Driver, error_number::UNKNOWN_COLUMN},
     name::{self, LockName},
-    statement::{
-        ask_again::Failed,
-        fence::{self, Spent},
-    },
+    statement::{ask_again::Failed, fence},
 };
 
 pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) -> Result<FencingToken, FenceError> {
@@ -18,8 +15,8 @@ pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) ->
     }
     let spent = fence::next_token::<D, C>(conn, &name, &key(&name)).await;
     match spent.map_err(|failed| explain(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
-        Spent { token, is_held: true } => Ok(FencingToken(token)),
-        Spent { is_held: false, .. } => Err(FenceError::NotHeld { name }),
+        Some(token) => Ok(FencingToken(token)),
+        None => Err(FenceError::NotHeld { name }),
     }
 }
 

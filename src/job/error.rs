@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::{
     error::{NamedLockError, recover},
+    error_text::excerpt,
     name::LockName,
 };
 
@@ -64,7 +65,8 @@ pub enum JobError {
 
     /// The key is empty, or too long for the ledger. No I/O took place.
     #[error(
-        "job `{job}` has not run: key {key:?} has {} bytes: must be from 1 to {max}{}",
+        "job `{job}` has not run: key {:?} has {} bytes: must be from 1 to {max}{}",
+        excerpt(.key),
         .key.len(),
         if key.is_empty() { "" } else { "; shorten it, for example with `LockName::hashed`" },
         max = super::singleton::SingletonJob::MAX_KEY_BYTES

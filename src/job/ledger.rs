@@ -68,6 +68,7 @@ impl Ledger<'_> {
             return Err(Error::NotFound);
         }
         let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
+        D::clear_cache(conn);
         // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that waits for a backup
         // and is killed.
         if commit_again::<D, C>(conn).await.is_err() {

@@ -22,7 +22,7 @@ use crate::{
     error::NamedLockError,
     log_target::TARGET,
     section::ask::who_holds,
-    statement::{ask_again::Failed, ledger::Entry, transaction::commit_again},
+    statement::{ask_again::Failed, ledger::Entry, transaction::commit_first},
 };
 
 /// Whether a job is due now.
@@ -82,7 +82,7 @@ impl SingletonJob {
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
             return nothing_seen;
         }
-        match commit_again::<D, C>(conn).await {
+        match commit_first::<D, C>(conn).await {
             Err(failed) if failed.number.is_some() => return Err(self.unusable(failed)),
             Err(_) => return nothing_seen,
             Ok(()) => {}

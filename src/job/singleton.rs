@@ -204,7 +204,7 @@ impl SingletonJob {
     /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check is certain to say
     /// "no": the lock is free, each run has ended, and the ledger is read as it is committed now. So asking often is cheap.
     ///
-    /// With a ledger, costs nine round trips on a warm connection, or two if the job is not due. Without a ledger, two.
+    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two.
     ///
     /// A statement of the ledger that `KILL QUERY` strikes is repeated, up to 20 times. No statement does harm if it is executed twice.
     ///
@@ -245,8 +245,8 @@ impl SingletonJob {
     ///
     /// If the job has a [key](Self::once_for), that is the last run for this key. The other options don't matter.
     ///
-    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs one round trip on a warm connection, two for a
-    /// run that has not ended, and four for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
+    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
+    /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
     /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Ask the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
     /// there.
     ///

@@ -43,7 +43,7 @@ pub enum LedgerError {
 /// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by job, and that of
 /// the job comes before those of its keys. For one job, use [`SingletonJob::status`].
 ///
-/// One round trip, and three for each run that has not ended. This is no snapshot: a run may end while the next one is looked up. Inside a
+/// Two round trips, and up to six for each run that has not ended. This is no snapshot: a run may end while the next one is looked up. Inside a
 /// transaction, which any read begins in a session without autocommit, a run that has ended may look abandoned: commit first.
 ///
 /// ```no_run

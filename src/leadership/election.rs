@@ -2,19 +2,30 @@
 
 use std::{
     error::Error,
-    fmt, thread,
+    fmt,
+    panic::resume_unwind,
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
     time::{Duration, Instant},
 };
 
 use log::{debug, warn};
 
-use super::{error::CampaignError, leader::Leadership};
+use super::{
+    error::CampaignError,
+    failover::{PrimaryCheck, STEP_TIMEOUT, lost_before_leading, unanswered},
+    leader::Leadership,
+};
 #[cfg(feature = "fence")]
 use crate::fence::{self, FencingToken, error::FenceError};
 use crate::{
     backoff::Backoff,
     blocking::guard::NamedLockGuard,
     driver::{
+        ANSWER_LIMIT,
         blocking::{Blocking, ready},
         status::NamedLockConnection,
     },
@@ -40,7 +51,9 @@ pub struct LeaderElection<C> {
     lock: NamedLock,
     idle_limit: Duration,
     longest_pause: Duration,
-    connect: Box<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
+    waits_for_old_leader: bool,
+    primary: PrimaryCheck,
+    connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
 }
 
 impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
@@ -67,7 +80,9 @@ impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
             lock: NamedLock::new(name)?,
             idle_limit: Duration::from_secs(15),
             longest_pause: Duration::from_secs(5),
-            connect: Box::new(move || connect().map_err(Into::into)),
+            waits_for_old_leader: false,
+            primary: PrimaryCheck::default(),
+            connect: Arc::new(move || connect().map_err(Into::into)),
         })
     }
 
@@ -92,6 +107,27 @@ impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
+    /// Makes a new leader hold the lock for the [idle limit](Self::idle_limit) before its campaign returns. By then,
+    /// [`is_leader`](Leadership::is_leader) is `false` for an old leader whose session was killed, or whose server failed or was demoted.
+    ///
+    /// Every election takes that much longer, on top of its timeout, also after a resignation. No candidate may have a longer idle limit than
+    /// this one. It does not help against an old primary that stays writable, or a leader that was paused after its last `is_leader`.
+    ///
+    /// Off by default.
+    ///
+    /// ```no_run
+    /// # use diesel::{Connection, MysqlConnection};
+    /// # use diesel_named_lock::leadership::LeaderElection;
+    /// let connect = || MysqlConnection::establish("mysql://app@127.0.0.1/shop");
+    /// let election = LeaderElection::new("shop:scheduler", connect)?.wait_for_old_leader();
+    /// # Ok::<_, diesel_named_lock::NamedLockError>(())
+    /// ```
+    #[must_use]
+    pub fn wait_for_old_leader(mut self) -> Self {
+        self.waits_for_old_leader = true;
+        self
+    }
+
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
@@ -100,8 +136,9 @@ impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
 
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once.
     ///
-    /// **A connection is not bounded by `timeout`.** If a pool gives it, its own timeout holds: 30 seconds by default in r2d2 and bb8, and none
-    /// in deadpool. Give the candidates a pool, or connections, of their own.
+    /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
+    /// given up 10 seconds after its answer was due. Both run on a thread, which stays behind until the operating system ends the call.
+    /// Give the candidates a pool, or connections, of their own.
     ///
     /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a
@@ -184,20 +221,54 @@ impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
     }
 
     fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        let mut conn = self.connected()?;
+        let mut conn = self.within(STEP_TIMEOUT, Self::connected)?;
         loop {
             let left = timeout.saturating_sub(start.elapsed());
             // A firewall may forget a connection that waits in silence for longer.
-            let lock = self.lock.clone().timeout(left.min(self.idle_limit)).idle_limit(self.idle_limit);
-            match lock.acquire(conn) {
-                Ok(guard) => return self.begin(guard),
+            let wait = left.min(self.idle_limit);
+            let acquired = self.within(wait + ANSWER_LIMIT, move |this| {
+                ready(this.primary.run::<Blocking, C>(&mut conn))?;
+                Ok(this.lock.clone().timeout(wait).idle_limit(this.idle_limit).acquire(conn))
+            });
+            match acquired? {
+                Ok(guard) => return self.take_over(guard),
                 Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
                 Err(failed) => return Err(failed.error.into()),
             }
         }
     }
 
-    fn begin(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+    /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after the limit, its
+    /// thread drops the result, which releases any lock.
+    fn within<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        step: impl FnOnce(&Self) -> Result<T, CampaignError> + Send + 'static,
+    ) -> Result<T, CampaignError> {
+        let this =
+            Self { lock: self.lock.clone(), primary: self.primary.clone(), connect: self.connect.clone(), ..*self };
+        let (sender, receiver) = mpsc::sync_channel(0);
+        let thread =
+            thread::Builder::new().name("named-lock-campaign".into()).spawn(move || drop(sender.send(step(&this))));
+        let thread = thread.map_err(|error| CampaignError::NoConnection(error.into()))?;
+        receiver.recv_timeout(limit).unwrap_or_else(|error| match error {
+            RecvTimeoutError::Timeout => Err(unanswered(limit)),
+            RecvTimeoutError::Disconnected => resume_unwind(thread.join().expect_err("only a panic sends nothing")),
+        })
+    }
+
+    fn take_over(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        let leadership = self.within(STEP_TIMEOUT, |this| this.begin(guard))?;
+        if self.waits_for_old_leader && leadership.stepped_down(self.idle_limit) {
+            return Err(lost_before_leading(self.name()));
+        }
+        Ok(leadership)
+    }
+
+    fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        if ready(self.primary.run::<Blocking, C>(&mut guard))? {
+            guard.begun_mut().require_primary();
+        }
         #[cfg(feature = "fence")]
         let (guard, term) = self.with_term(guard)?;
         let connection = guard.connection_id().get();
@@ -245,6 +316,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
             .field("lock", &self.lock)
             .field("idle_limit", &self.idle_limit)
             .field("longest_pause", &self.longest_pause)
+            .field("waits_for_old_leader", &self.waits_for_old_leader)
             .finish_non_exhaustive()
     }
 }

@@ -26,17 +26,19 @@
 //! | it resigns, or is dropped | at once | at once |
 //! | its process dies (`kill -9`) | at once | – |
 //! | its session is killed, or the server restarts | at once | within a third of the [idle limit](LeaderElection::idle_limit) |
+//! | its server becomes read-only | at once, on the new primary | within a third of the idle limit |
 //! | its process is stopped (`SIGSTOP`) | after the idle limit | at once, when it runs again |
 //! | its network goes silent, or its host loses its power | after the idle limit | before that |
 //!
 //! # What it does not promise
 //!
 //! * **A leader may be deposed right after `is_leader` returned `true`.** Code that was paused after
-//!   [`is_leader`](Leadership::is_leader) continues. In the third row above, `is_leader` itself is late. If two leaders must never both
+//!   [`is_leader`](Leadership::is_leader) continues. In the third and fourth rows above, `is_leader` itself is late, unless candidates
+//!   [wait for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both
 //!   write, use [the term](Leadership::term), and a writer that checks it.
 //! * **The lock belongs to one server.** Candidates that are connected to different servers all lead. After a failover, a candidate on the
-//!   new server leads. If the old server lives on, as after a planned switchover, the old leader's session does, too, and **it remains a
-//!   leader until its connection is closed**. So a failover must close the connections to the old server, or writers must check
+//!   new server leads. If the old server lives on and stays writable, the old leader's session does, too, and **it remains a
+//!   leader until its connection is closed**. So a failover must make the old server read-only or close its connections, or writers must check
 //!   [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has one leader whatever the servers do.
 //! * A machine that was suspended as a whole learns only from the first ping that it was away. On Linux, the clock that
 //!   [`Instant`](std::time::Instant) reads stands still while a machine is suspended.
@@ -44,6 +46,7 @@
 #[cfg(feature = "blocking")]
 mod election;
 mod error;
+pub(crate) mod failover;
 #[cfg(feature = "blocking")]
 mod leader;
 pub(crate) mod step_down;

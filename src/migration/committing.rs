@@ -9,6 +9,7 @@ use diesel_migrations::MigrationHarness;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
+        cache,
         status::NamedLockConnection,
     },
     statement::transaction::{commit, commit_again},
@@ -22,6 +23,7 @@ impl<C: NamedLockConnection + MigrationHarness<Mysql>> Committing<'_, C> {
     /// On MariaDB, a commit that waits for a backup and is killed is a rollback. Then there is nothing left to commit.
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
         let Err(first) = ready(commit::<Blocking, C>(self.0)) else { return Ok(()) };
+        cache::clear(self.0);
         ready(commit_again::<Blocking, C>(self.0)).map_err(|failed| failed.error)?;
         if self.0.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
     }

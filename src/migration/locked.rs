@@ -12,6 +12,7 @@ use super::{committing::Committing, database_lock, error::MigrationError, versio
 use crate::{
     driver::{
         blocking::{Blocking, ready},
+        cache,
         status::{self, NamedLockConnection},
     },
     statement::{
@@ -47,7 +48,7 @@ where
     let mut conn = scopeguard::guard_on_unwind(conn, status::mark_broken);
     let was_marked = lift_mark(*conn);
     // Diesel caches the harness's statements, too.
-    let work = |conn: &mut C| work(&mut Committing(conn)).inspect_err(|_| status::forget_statements(conn));
+    let work = |conn: &mut C| work(&mut Committing(conn)).inspect_err(|_| cache::clear(conn));
     let section = lock.section(*conn, work);
     match section.as_ref().map(|section| &section.value) {
         Ok(Err(MigrationError::Failed { .. })) => status::mark_broken(*conn),

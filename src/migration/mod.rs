@@ -150,6 +150,7 @@ pub use self::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
+        cache,
         status::NamedLockConnection,
     },
     lock::NamedLock,
@@ -333,7 +334,8 @@ impl<C: NamedLockConnection + MigrationHarness<Mysql> + 'static> MigrationExt fo
 pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on different databases don't
-/// wait for each other. Asks the server for the name of the current database.
+/// wait for each other. Asks the server for the name of the current database, and empties the connection's statement cache: after
+/// `USE`, a cached query of Diesel's harness would still read the migrations of the database before.
 ///
 /// Letter case does not count: `Shop` and `shop`, which are one database on some systems, share the lock. Its
 /// [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
@@ -355,6 +357,7 @@ pub fn database_lock<C: NamedLockConnection>(conn: &mut C) -> Result<NamedLock, 
     let database = ready(current_database::<Blocking, C>(conn));
     let database = database.map_err(|failed| MigrationError::unplanned(failed.error))?;
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
+    cache::clear(conn);
     let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))
 }

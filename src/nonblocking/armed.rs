@@ -3,9 +3,10 @@
 use std::{
     ops::DerefMut,
     panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
 };
 
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, time::sleep};
 
 use super::owned_connection::OwnedConnection;
 use crate::{
@@ -17,23 +18,33 @@ use crate::{
     section::{hold::Hold, log_line},
 };
 
+/// A server checks once a second whether the client of a waiting session is still there.
+const LINGER: Duration = Duration::from_millis(1200);
+
 /// Whether the connection is owned or borrowed, and how it is given up.
 pub(super) trait Connection: DerefMut<Target: NamedLockConnection + Sized> + Send {
-    fn give_up(self);
+    /// With `lingers`, an owned connection keeps its place in its pool until the server has noticed that it is closed.
+    fn give_up(self, lingers: bool);
 }
 
 /// The caller has the connection, and may keep it.
 impl<C: NamedLockConnection> Connection for &mut C {
-    fn give_up(self) {
+    fn give_up(self, _: bool) {
         mark_and_close(self);
     }
 }
 
 impl<C: OwnedConnection> Connection for Owned<C> {
-    fn give_up(mut self) {
+    fn give_up(mut self, lingers: bool) {
         mark_and_close(&mut self.0);
         // Outside a runtime, some pools panic when a connection is dropped.
-        let _ = catch_unwind(AssertUnwindSafe(|| self.0.close()));
+        let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| conn.close()))));
+        if lingers && let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move {
+                sleep(LINGER).await;
+                drop(conn);
+            });
+        }
     }
 }
 
@@ -59,11 +70,18 @@ pub(super) struct Armed<P: Connection> {
     hold: Hold,
     /// The runtime that it was armed in.
     runtime: Option<Handle>,
+    lingers: bool,
 }
 
 impl<P: Connection> Armed<P> {
     pub(super) fn new(conn: P, hold: Hold) -> Self {
-        Self { conn: Some(conn), hold, runtime: Handle::try_current().ok() }
+        Self { conn: Some(conn), hold, runtime: Handle::try_current().ok(), lingers: false }
+    }
+
+    /// If this is dropped during a wait, its pool must not open another session while the server still has this one.
+    pub(super) fn lingering(mut self) -> Self {
+        self.lingers = true;
+        self
     }
 
     pub(super) fn parts(&mut self) -> (&mut P::Target, &mut Hold) {
@@ -91,7 +109,7 @@ impl<P: Connection> Drop for Armed<P> {
         if let Some(conn) = self.conn.take() {
             // The pool may have to replace it.
             let _entered = self.runtime.as_ref().map(Handle::enter);
-            conn.give_up();
+            conn.give_up(self.lingers && self.hold.may_be_waiting());
             log_line::dropped(&self.hold);
         }
     }

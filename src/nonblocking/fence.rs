@@ -12,7 +12,7 @@ use crate::{
 /// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that lock.
 ///
 /// The token is committed when this function returns. So it is spent, even if the closure fails, panics, rolls back, or is dropped. A
-/// transaction that raw SQL has begun in this session is committed, too. Three round trips when warm.
+/// transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
 ///
 /// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction ends, for at most
 /// `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another connection.

@@ -41,7 +41,7 @@ use crate::{
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
-pub struct NamedLockGuard<C: OwnedConnection>(Begun<Owned<C>>);
+pub struct NamedLockGuard<C: OwnedConnection>(pub(super) Begun<Owned<C>>);
 
 impl NamedLock {
     /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from deadpool.

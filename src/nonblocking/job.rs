@@ -91,8 +91,8 @@ impl SingletonJob {
 
     /// Runs `work` if the job is due and does not run elsewhere. Does not wait.
     ///
-    /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs eleven round trips on
-    /// a warm connection, or three if the job is not due.
+    /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs fifteen round trips on
+    /// a warm connection, or four if the job is not due.
     ///
     /// If the future is dropped, the session is [given up](super#cancellation), and the run shows as
     /// [`Abandoned`](JobState::Abandoned), as if its process had been killed.

@@ -33,7 +33,7 @@ use std::{
 };
 
 use log::{debug, warn};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 #[cfg(feature = "fence")]
 use super::fence;
@@ -56,7 +56,10 @@ use crate::{
     holder::SessionInfo,
     idle_limit::IdleLimit,
     keep_alive_error::KeepAliveError,
-    leadership::step_down::{Requests, warn_of_late},
+    leadership::{
+        failover::{PrimaryCheck, STEP_TIMEOUT, lost_before_leading, unanswered},
+        step_down::{Requests, warn_of_late},
+    },
     log_target::TARGET,
     name::LockName,
     section::{ask::describe_holder, outcome::Section},
@@ -71,6 +74,8 @@ pub struct LeaderElection<C> {
     lock: NamedLock,
     idle_limit: Duration,
     longest_pause: Duration,
+    waits_for_old_leader: bool,
+    primary: PrimaryCheck,
     connect: Box<Connect<C>>,
 }
 
@@ -96,6 +101,8 @@ impl<C: OwnedConnection> LeaderElection<C> {
             lock: NamedLock::new(name)?,
             idle_limit: Duration::from_secs(15),
             longest_pause: Duration::from_secs(5),
+            waits_for_old_leader: false,
+            primary: PrimaryCheck::default(),
             connect: Box::new(connect),
         })
     }
@@ -116,6 +123,14 @@ impl<C: OwnedConnection> LeaderElection<C> {
         self
     }
 
+    /// Makes a new leader wait for the idle limit before it leads, like
+    /// [`LeaderElection::wait_for_old_leader`](crate::leadership::LeaderElection::wait_for_old_leader). Off by default.
+    #[must_use]
+    pub fn wait_for_old_leader(mut self) -> Self {
+        self.waits_for_old_leader = true;
+        self
+    }
+
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
@@ -125,8 +140,9 @@ impl<C: OwnedConnection> LeaderElection<C> {
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once. The future may be dropped at any
     /// moment.
     ///
-    /// **A connection is not bounded by `timeout`.** If a pool gives it, its own timeout holds: 30 seconds by default in r2d2 and bb8, and none
-    /// in deadpool. Give the candidates a pool, or connections, of their own.
+    /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
+    /// given up 10 seconds after its answer was due.
+    /// Give the candidates a pool, or connections, of their own.
     ///
     /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection.
@@ -189,24 +205,41 @@ impl<C: OwnedConnection> LeaderElection<C> {
     }
 
     async fn connected(&self) -> Result<C, CampaignError> {
-        (self.connect)().await.map_err(CampaignError::NoConnection)
+        timeout(STEP_TIMEOUT, (self.connect)())
+            .await
+            .map_err(|_| unanswered(STEP_TIMEOUT))?
+            .map_err(CampaignError::NoConnection)
     }
 
     async fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         let mut conn = self.connected().await?;
         loop {
+            let mut checking = unfinished(&mut conn);
+            let checked = self.primary.run::<Nonblocking, C>(&mut checking).await;
+            finished(checking, checked)?;
             let left = timeout.saturating_sub(start.elapsed());
             // A firewall may forget a connection that waits in silence for longer.
             let lock = self.lock.clone().timeout(left.min(self.idle_limit)).idle_limit(self.idle_limit);
             match lock.acquire(conn).await {
-                Ok(guard) => return self.begin(guard).await,
+                Ok(guard) => return self.take_over(guard).await,
                 Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
                 Err(failed) => return Err(failed.error.into()),
             }
         }
     }
 
-    async fn begin(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+    async fn take_over(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        let leadership = timeout(STEP_TIMEOUT, self.begin(guard)).await.map_err(|_| unanswered(STEP_TIMEOUT))??;
+        if self.waits_for_old_leader && timeout(self.idle_limit, leadership.stepped_down()).await.is_ok() {
+            return Err(lost_before_leading(self.name()));
+        }
+        Ok(leadership)
+    }
+
+    async fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        if self.primary.run::<Nonblocking, C>(&mut guard).await? {
+            guard.0.require_primary();
+        }
         #[cfg(feature = "fence")]
         let (guard, term) = self.with_term(guard).await?;
         let connection = guard.connection_id().get();
@@ -261,6 +294,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
             .field("lock", &self.lock)
             .field("idle_limit", &self.idle_limit)
             .field("longest_pause", &self.longest_pause)
+            .field("waits_for_old_leader", &self.waits_for_old_leader)
             .finish_non_exhaustive()
     }
 }

@@ -86,6 +86,8 @@ impl NamedLock {
     }
 
     /// Waits until the lock is free, like [`NamedLock::wait_forever`](crate::NamedLock::wait_forever).
+    ///
+    /// To notice a dead connection, it queues again on the server every 30 seconds. A wait with a timeout keeps its place.
     pub const fn wait_forever(mut self) -> Self {
         self.0.timeout = Timeout::Never;
         self

@@ -50,7 +50,10 @@ pub(super) struct NotBegun<P: Connection> {
 
 /// Acquires the locks.
 pub(super) async fn begin<P: Connection>(conn: P, names: Names, request: Request) -> Result<Begun<P>, NotBegun<P>> {
-    let mut armed = Armed::new(conn, Hold::new(names));
+    begin_on(Armed::new(conn, Hold::new(names)), request).await
+}
+
+pub(super) async fn begin_on<P: Connection>(mut armed: Armed<P>, request: Request) -> Result<Begun<P>, NotBegun<P>> {
     let (conn, hold) = armed.parts();
     if let Err(error) = hold.acquire::<Nonblocking, _>(conn, &request).await {
         hold.restore_timeouts::<Nonblocking, _>(conn).await;
@@ -108,6 +111,10 @@ impl<P: Connection> Begun<P> {
         let (conn, hold) = self.armed.parts();
         let hold = hold.inside();
         Begun::resume(Armed::new(conn, hold), waited)
+    }
+
+    pub(super) fn require_primary(&mut self) {
+        self.armed.parts().1.require_primary();
     }
 
     pub(super) fn conn(&mut self) -> &mut P::Target {

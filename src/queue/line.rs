@@ -1,11 +1,11 @@
 //! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by `tests/queue-model`.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap},
     hash::Hash,
 };
 
-use super::sync::{Arc, Condvar, Deadline, Mutex, ThreadId, current, lock, wait};
+use super::sync::{Arc, Condvar, Deadline, Mutex, ThreadId, current, has_passed, lock, wait};
 
 /// One line for each key. The owner of the turn may pass a baton to the next entry. A clone is the same queue.
 pub(crate) struct Queue<K, B, W: Waits = Threads>(Arc<Mutex<Lines<K, B, W>>>);
@@ -33,16 +33,21 @@ impl Waits for Threads {
 struct Lines<K, B, W: Waits> {
     /// Only lines that are not empty. Each thread is in a line at most once.
     by_key: HashMap<K, Line<B, W>>,
+    /// The ticket of the newest entry. Tickets order the entries, and tell a turn from a later one.
+    last_ticket: u64,
 }
 
 struct Line<B, W: Waits> {
     /// The thread whose turn it is. `None` if the turn may move between threads.
     turn: Option<W::Who>,
+    ticket: u64,
+    /// When the next entry may take the turn away, because its owner seems to hang.
+    expiry: Option<Deadline>,
     /// The session that holds the lock in this turn. `None` until it has acquired the lock.
     holder: Option<u64>,
     /// Passed to the new owner of the turn, who has not picked it up yet.
     baton: Option<B>,
-    waiting: VecDeque<Waiter<W>>,
+    waiting: BTreeMap<u64, Waiter<W>>,
 }
 
 struct Waiter<W: Waits> {
@@ -72,22 +77,25 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
     ) -> Result<(Turn<K, B>, Option<B>), NoTurn> {
         let me = current().id();
         let mut lines = lock(&self.0);
-        if lines.begin(key, me) {
-            return Ok((Turn::new(self, key), None));
+        lines.end_expired_turn(key);
+        let ticket = lines.next_ticket();
+        if lines.begin(key, me, ticket) {
+            return Ok((Turn::new(self, key, ticket), None));
         }
         lines.refuse_circle(key, me)?;
         let called = Arc::new(Condvar::new());
-        lines.line_up(key, Waiter { who: me, takes_baton, called: called.clone() });
+        lines.line(key).waiting.insert(ticket, Waiter { who: me, takes_baton, called: called.clone() });
         loop {
             let (guard, timed_out) = wait(&called, lines, deadline);
             lines = guard;
+            lines.end_expired_turn(key);
             let line = lines.line(key);
             // Checked first: a thread that is called at the last moment has the turn, and must use it or pass it on.
-            if line.turn == Some(me) {
-                return Ok((Turn::new(self, key), line.baton.take()));
+            if line.ticket == ticket {
+                return Ok((Turn::new(self, key, ticket), line.baton.take()));
             }
             if timed_out {
-                line.leave(me);
+                line.waiting.remove(&ticket);
                 return Err(NoTurn::TimedOut);
             }
         }
@@ -96,7 +104,7 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
 
 impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Lines { by_key: HashMap::new() })))
+        Self(Arc::new(Mutex::new(Lines { by_key: HashMap::new(), last_ticket: 0 })))
     }
 
     /// Takes the turn if it is free. Otherwise takes a place in line, which is called by `called`.
@@ -108,11 +116,12 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
         called: Arc<W::Notice>,
     ) -> Result<Turn<K, B, W>, Place<K, B, W>> {
         let mut lines = lock(&self.0);
-        if lines.begin(key, who) {
-            return Ok(Turn::new(self, key));
+        let ticket = lines.next_ticket();
+        if lines.begin(key, who, ticket) {
+            return Ok(Turn::new(self, key, ticket));
         }
-        lines.line_up(key, Waiter { who, takes_baton, called });
-        Err(Place { queue: self.clone(), key: key.clone(), who, is_left: false })
+        lines.line(key).waiting.insert(ticket, Waiter { who, takes_baton, called });
+        Err(Place { queue: self.clone(), key: key.clone(), ticket, is_left: false })
     }
 
     /// Returns the session that holds the lock in the current turn, if there is one.
@@ -139,17 +148,29 @@ impl<K, B, W: Waits> Clone for Queue<K, B, W> {
 
 impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
     /// If the line is empty, the turn comes at once.
-    fn begin(&mut self, key: &K, turn: W::Who) -> bool {
+    fn begin(&mut self, key: &K, turn: W::Who, ticket: u64) -> bool {
         let free = !self.by_key.contains_key(key);
         if free {
-            self.by_key
-                .insert(key.clone(), Line { turn: Some(turn), holder: None, baton: None, waiting: VecDeque::new() });
+            let line =
+                Line { turn: Some(turn), ticket, expiry: None, holder: None, baton: None, waiting: BTreeMap::new() };
+            self.by_key.insert(key.clone(), line);
         }
         free
     }
 
-    fn line_up(&mut self, key: &K, waiter: Waiter<W>) {
-        self.line(key).waiting.push_back(waiter);
+    fn next_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
+
+    fn line_of_turn(&mut self, key: &K, ticket: u64) -> Option<&mut Line<B, W>> {
+        self.by_key.get_mut(key).filter(|line| line.ticket == ticket)
+    }
+
+    fn end_expired_turn(&mut self, key: &K) {
+        if self.by_key.get(key).and_then(|line| line.expiry).is_some_and(has_passed) {
+            self.call_next(key, None).iter().for_each(|next| W::call(next));
+        }
     }
 
     fn line(&mut self, key: &K) -> &mut Line<B, W> {
@@ -159,11 +180,13 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
     /// Gives the turn to the next entry, and returns it to be notified. Removes the line if it is empty.
     fn call_next(&mut self, key: &K, baton: Option<B>) -> Option<Arc<W::Notice>> {
         let line = self.line(key);
-        let Some(next) = line.waiting.pop_front() else {
+        let Some((ticket, next)) = line.waiting.pop_first() else {
             self.by_key.remove(key);
             return None;
         };
         line.turn = Some(next.who);
+        line.ticket = ticket;
+        line.expiry = None;
         line.holder = None;
         line.baton = baton;
         Some(next.called)
@@ -190,16 +213,12 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
 }
 
 impl<B, W: Waits> Line<B, W> {
-    fn leave(&mut self, who: W::Who) {
-        self.waiting.retain(|waiter| waiter.who != who);
-    }
-
     fn next_takes_baton(&self) -> bool {
-        self.waiting.front().is_some_and(|next| next.takes_baton)
+        self.waiting.values().next().is_some_and(|next| next.takes_baton)
     }
 
     fn has_waiting(&self, who: W::Who) -> bool {
-        self.waiting.iter().any(|waiter| waiter.who == who)
+        self.waiting.values().any(|waiter| waiter.who == who)
     }
 }
 
@@ -207,7 +226,7 @@ impl<B, W: Waits> Line<B, W> {
 pub(crate) struct Place<K: Eq + Hash + Clone, B, W: Waits> {
     queue: Queue<K, B, W>,
     key: K,
-    who: W::Who,
+    ticket: u64,
     is_left: bool,
 }
 
@@ -222,11 +241,11 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Place<K, B, W> {
         self.is_left = true;
         let mut lines = lock(&self.queue.0);
         let line = lines.line(&self.key);
-        if line.turn != Some(self.who) {
-            line.leave(self.who);
+        if line.ticket != self.ticket {
+            line.waiting.remove(&self.ticket);
             return None;
         }
-        Some((Turn::new(&self.queue, &self.key), line.baton.take()))
+        Some((Turn::new(&self.queue, &self.key, self.ticket), line.baton.take()))
     }
 }
 
@@ -249,33 +268,39 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Place<K, B, W> {
 pub(crate) struct Turn<K: Eq + Hash + Clone, B, W: Waits = Threads> {
     queue: Queue<K, B, W>,
     key: K,
+    ticket: u64,
     ended: bool,
 }
 
 impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
-    fn new(queue: &Queue<K, B, W>, key: &K) -> Self {
-        Self { queue: queue.clone(), key: key.clone(), ended: false }
+    fn new(queue: &Queue<K, B, W>, key: &K, ticket: u64) -> Self {
+        Self { queue: queue.clone(), key: key.clone(), ticket, ended: false }
     }
 
     /// From now on, the turn belongs to no thread, and may move between threads. No thread is refused because of it.
     pub(crate) fn detach(&self) {
-        lock(&self.queue.0).line(&self.key).turn = None;
+        self.with_line(|line| line.turn = None);
     }
 
-    /// Sets the session that holds the lock, for the errors of those who wait.
+    /// Sets the session that holds the lock, for the errors of those who wait. The turn no longer expires.
     pub(crate) fn set_holder(&self, session: u64) {
-        lock(&self.queue.0).line(&self.key).holder = Some(session);
+        self.with_line(|line| (line.holder, line.expiry) = (Some(session), None));
+    }
+
+    /// Returns `None` if the turn has expired and was taken away.
+    fn with_line<T>(&self, access: impl FnOnce(&mut Line<B, W>) -> T) -> Option<T> {
+        lock(&self.queue.0).line_of_turn(&self.key, self.ticket).map(access)
     }
 
     /// Whether there is a next entry that can use a baton. It may leave at any time.
     pub(crate) fn can_pass(&self) -> bool {
-        lock(&self.queue.0).line(&self.key).next_takes_baton()
+        self.with_line(|line| line.next_takes_baton()) == Some(true)
     }
 
     /// Ends the turn and passes the baton to the next entry. If there is none that can use it, returns both.
     pub(crate) fn pass(mut self, baton: B) -> Result<(), (Self, B)> {
         let mut lines = lock(&self.queue.0);
-        if !lines.line(&self.key).next_takes_baton() {
+        if !lines.line_of_turn(&self.key, self.ticket).is_some_and(|line| line.next_takes_baton()) {
             drop(lines);
             return Err((self, baton));
         }
@@ -288,6 +313,11 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
 }
 
 impl<K: Eq + Hash + Clone, B> Turn<K, B> {
+    /// Lets the next thread take the turn away after this time. That is safe, since the server still decides who holds the lock.
+    pub(crate) fn expire_at(&self, expiry: Deadline) {
+        self.with_line(|line| line.expiry = Some(expiry));
+    }
+
     /// Whether this thread has no other turn.
     pub(crate) fn is_only_one(&self) -> bool {
         let me = Some(current().id());
@@ -300,7 +330,12 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Turn<K, B, W> {
         if self.ended {
             return;
         }
-        let called = lock(&self.queue.0).call_next(&self.key, None);
+        let mut lines = lock(&self.queue.0);
+        if lines.line_of_turn(&self.key, self.ticket).is_none() {
+            return;
+        }
+        let called = lines.call_next(&self.key, None);
+        drop(lines);
         called.iter().for_each(|next| W::call(next));
     }
 }

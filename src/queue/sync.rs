@@ -1,6 +1,9 @@
 //! The primitives of the queue. Its model (`tests/queue-model`) replaces them by loom's.
 
-use std::{sync::PoisonError, time::Instant};
+use std::{
+    sync::PoisonError,
+    time::{Duration, Instant},
+};
 pub(super) use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard},
     thread::{ThreadId, current},
@@ -9,14 +12,16 @@ pub(super) use std::{
 /// Until when to wait. `None` means for ever.
 pub(super) type Deadline = Option<Instant>;
 
-/// Waits for a notice. Returns `true` if the deadline has passed.
+pub(super) fn has_passed(deadline: Deadline) -> bool {
+    deadline.is_some_and(|deadline| deadline <= Instant::now())
+}
+
+/// Waits for a notice, and for a second at most, since nothing announces that a turn has expired. Returns `true` if the deadline has passed.
 pub(super) fn wait<'m, T>(notice: &Condvar, guard: MutexGuard<'m, T>, deadline: Deadline) -> (MutexGuard<'m, T>, bool) {
-    let Some(deadline) = deadline else {
-        return (notice.wait(guard).unwrap_or_else(PoisonError::into_inner), false);
-    };
-    let left = deadline.saturating_duration_since(Instant::now());
-    let (guard, outcome) = notice.wait_timeout(guard, left).unwrap_or_else(PoisonError::into_inner);
-    (guard, outcome.timed_out())
+    let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+    let (guard, _) =
+        notice.wait_timeout(guard, left.min(Duration::from_secs(1))).unwrap_or_else(PoisonError::into_inner);
+    (guard, has_passed(deadline))
 }
 
 /// Nothing panics under the mutex. Even if it did, what it protects would still be consistent.

@@ -1,12 +1,6 @@
 //! The queue for tasks.
 
-use std::{
-    hash::Hash,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{hash::Hash, sync::Arc};
 
 use tokio::{sync::Notify, time::timeout_at};
 
@@ -19,7 +13,7 @@ use crate::deadline::Deadline;
 pub(crate) struct Tasks;
 
 impl Waits for Tasks {
-    type Who = u64;
+    type Who = ();
     type Notice = Notify;
 
     fn call(notice: &Notify) {
@@ -34,9 +28,8 @@ pub(crate) async fn enter<K: Eq + Hash + Clone, B>(
     deadline: Deadline,
     takes_baton: bool,
 ) -> Option<(Turn<K, B, Tasks>, Option<B>)> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
     let called = Arc::new(Notify::new());
-    let place = match queue.line_up(key, NEXT.fetch_add(1, Ordering::Relaxed), takes_baton, called.clone()) {
+    let place = match queue.line_up(key, (), takes_baton, called.clone()) {
         Ok(turn) => return Some((turn, None)),
         Err(place) => place,
     };

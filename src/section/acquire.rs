@@ -7,7 +7,7 @@ use diesel::result::Error;
 use crate::{
     connection_id::ConnectionId,
     deadline::{Deadline, Timeout},
-    driver::Driver,
+    driver::{Driver, out_of_step::OutOfStep},
     error::NamedLockError,
     idle_limit::IdleLimit,
     name::LockName,
@@ -27,6 +27,9 @@ use super::{
     log_line,
     waiting::{timed_out, wait_for_lock},
 };
+
+/// Up to this many free locks are acquired however short the timeout is. Thousands take seconds.
+const MAX_NAMES_AFTER_DEADLINE: usize = 100;
 
 /// How the locks of a [`Hold`] are to be acquired.
 #[derive(Debug, Clone)]
@@ -75,6 +78,11 @@ impl Hold {
     ) -> Result<(), NamedLockError> {
         check::<D, C>(conn, self.names.first())?;
         let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
+        if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfStep::is(source)) {
+            // Each further query would only wait for its time limit.
+            self.kill::<D, C>(conn).await;
+            self.in_doubt = false;
+        }
         // Nothing was written under these locks, so it only matters whether the connection survived.
         let was_in_doubt = self.in_doubt;
         let released = self.release::<D, C>(conn).await;
@@ -111,6 +119,9 @@ impl Hold {
         // Whether the next lock was just seen not to be free.
         let mut is_taken = false;
         while self.held < count {
+            if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_expired() {
+                return Err(timed_out(self.name(self.held).clone(), request.deadline));
+            }
             let at_once = (count - self.held).min(MOST);
             // One by one, so that it is known for each lock whether an outer section holds it.
             if at_once > 1 && !is_taken && !is_reentrant {

@@ -21,6 +21,7 @@ use crate::{
         leftovers::{FailInTransaction, IN_TRANSACTION, ROLLBACK},
         ping::Ping,
         process_list::{DescribeSession, Process, ProcessList},
+        read_only::IsReadOnly,
         session_timeouts::AskTimeouts,
         who_am_i::WhoAmI,
         who_holds::{Holding, WhoHolds},
@@ -103,6 +104,14 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
 /// Returns an error if the session is gone, or was struck at each attempt.
 pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     ask_again::<D, C, _>(conn, &Ping).await
+}
+
+/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error.
+pub(crate) async fn is_primary<D: Driver<C>, C>(conn: &mut C, is_required: bool) -> QueryResult<bool> {
+    match ask_again::<D, C, _>(conn, &IsReadOnly).await? {
+        true if is_required => Err(Error::QueryBuilderError("the server has become read-only".into())),
+        is_read_only => Ok(!is_read_only),
+    }
 }
 
 /// Returns how long the server lets this session be idle.

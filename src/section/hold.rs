@@ -11,7 +11,7 @@ use crate::{
     name::LockName,
     names::Names,
     section::{
-        ask::{holds_lock, who_holds},
+        ask::{holds_lock, is_primary, who_holds},
         kill::kill_own,
     },
     slots::Slots,
@@ -44,6 +44,8 @@ pub(crate) struct Hold {
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
+    /// Whether the locks count as lost once the server is read-only.
+    needs_primary: bool,
 }
 
 impl Hold {
@@ -59,6 +61,7 @@ impl Hold {
             timeouts: None,
             killed: false,
             rolls_back_raw: false,
+            needs_primary: false,
         }
     }
 
@@ -79,6 +82,15 @@ impl Hold {
 
     pub(super) fn name(&self, index: usize) -> &LockName {
         &self.names.as_slice()[index]
+    }
+
+    pub(crate) fn require_primary(&mut self) {
+        self.needs_primary = true;
+    }
+
+    /// Whether the session may be waiting for a lock on the server.
+    pub(crate) fn may_be_waiting(&self) -> bool {
+        self.in_doubt
     }
 
     pub(crate) fn was_killed(&self) -> bool {
@@ -130,6 +142,9 @@ impl Hold {
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.
     pub(crate) async fn still_holds<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
+        if self.needs_primary {
+            is_primary::<D, C>(conn, true).await?;
+        }
         let names = self.names.as_slice();
         if names.len() > 1 && ask_again::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
             return Ok(true);

@@ -4,7 +4,7 @@ use std::iter;
 
 use crate::{
     deadline::Deadline,
-    driver::{Driver, error_number::error_number},
+    driver::Driver,
     error::NamedLockError,
     statement::{
         acquire::Answer,
@@ -32,22 +32,22 @@ impl Hold {
     ) -> Result<usize, NamedLockError> {
         self.in_doubt = true;
         let question = GetLocks { names: &self.names.as_slice()[self.held..][..count] };
-        match D::ask(conn, &question).await {
+        match D::ask_diagnosed(conn, &question).await {
             Ok((_, Answer::Busy)) => Ok(0),
             Ok((acquired, answer)) => {
                 self.check_answer::<D, C>(conn, answer, deadline).await?;
                 Ok(acquired)
             }
-            Err(error) => {
-                let (number, first) = (error_number::<D, C>(conn, &error).await, self.name(self.held));
-                match number {
+            Err(failed) => {
+                let first = self.name(self.held);
+                match failed.number {
                     // The session's `max_execution_time`. A wait overrides it.
                     Some(MYSQL_TIME_LIMIT)
                         if deadline.waits() && matches!(holds_lock::<D, C>(conn, first).await, Ok(false)) =>
                     {
                         Ok(0)
                     }
-                    number => Err(explain(first, deadline, number, error)),
+                    _ => Err(explain(first, deadline, failed)),
                 }
             }
         }

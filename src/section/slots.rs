@@ -10,13 +10,13 @@ use crate::{
     deadline::Deadline,
     driver::{Driver, retry::ask_again},
     error::NamedLockError,
-    family::FamilyKind,
     log_target::TARGET,
     name::LockName,
     names::Names,
     slots::Slots,
     statement::{
         acquire,
+        ask_again::Failed,
         slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
     },
 };
@@ -25,22 +25,16 @@ use super::{
     acquire::Request,
     ask::who_am_i,
     hold::Hold,
-    waiting::{explain_failed, timed_out},
+    waiting::{explain, timed_out},
 };
 
 /// The pauses between two looks at the slots, by the session that is first in line.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Returns the longest of the growing pauses, in milliseconds, for another session that passes the turnstile. Most have passed after the first.
-fn longest_passage(kind: FamilyKind) -> u64 {
-    match kind {
-        // One second in total: a session that is there although a permit is free acquires it at once.
-        FamilyKind::Permits => 44,
-        // Or it is an exclusive section, which waits.
-        FamilyKind::Shared => 2,
-    }
-}
+/// The longest of the growing pauses, in milliseconds, for another session that passes the turnstile. They add up to a second, but most
+/// sessions have passed after the first.
+const LONGEST_PASSAGE: u64 = 44;
 
 impl Hold {
     /// Acquires this many slots, any of them.
@@ -84,13 +78,11 @@ impl Hold {
         self.names = Names::One(slots.turnstile().clone());
         self.slots = Some(slots.clone());
         let is_last = wanted == 1;
-        let mut pauses = (1..=longest_passage(slots.kind)).map(Duration::from_millis);
+        let mut pauses = (1..=LONGEST_PASSAGE).map(Duration::from_millis);
         let Entered { answer, session, beyond } = loop {
             self.in_doubt = true;
-            let entered = match ask_to_enter::<D, C>(conn, slots, is_last).await {
-                Ok(entered) => entered,
-                Err(error) => return Err(explain_failed::<D, C>(conn, slots.turnstile(), deadline, error).await),
-            };
+            let entered = ask_to_enter::<D, C>(conn, slots, is_last).await;
+            let entered = entered.map_err(|failed| explain(slots.turnstile(), deadline, failed))?;
             if entered.answer != Answer::Busy {
                 break entered;
             }
@@ -101,7 +93,7 @@ impl Hold {
             match ask_again::<D, C, _>(conn, &IsAnyFree(slots)).await {
                 Ok(true) => D::pause(pause).await,
                 Ok(false) => break entered,
-                Err(error) => return Err(explain_failed::<D, C>(conn, slots.turnstile(), deadline, error).await),
+                Err(error) => return Err(explain(slots.turnstile(), deadline, Failed { number: None, error })),
             }
         };
         if let Some(other) = beyond {
@@ -146,10 +138,8 @@ impl Hold {
             (self.in_doubt, self.was_not_held) = (true, true);
             let pause_now = deadline.at_most(pause).as_secs_f64();
             let question = TakeSlot { slots, others: &others, pause: pause_now, is_last };
-            let (answer, session) = match D::ask(conn, &question).await {
-                Ok(answer) => answer,
-                Err(error) => return Err(explain_failed::<D, C>(conn, awaited, deadline, error).await),
-            };
+            let (answer, session) =
+                D::ask_diagnosed(conn, &question).await.map_err(|failed| explain(awaited, deadline, failed))?;
             match answer {
                 Answer::Slot(slot) => {
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
@@ -284,14 +274,14 @@ impl Hold {
 }
 
 /// By the smallest statement that has as many attempts.
-async fn ask_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> QueryResult<Entered> {
+async fn ask_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
     match (slots.slots().len(), is_last) {
-        (..=4, true) => D::ask(conn, &Enter::<4, true>(slots)).await,
-        (..=4, false) => D::ask(conn, &Enter::<4, false>(slots)).await,
-        (..=16, true) => D::ask(conn, &Enter::<16, true>(slots)).await,
-        (..=16, false) => D::ask(conn, &Enter::<16, false>(slots)).await,
-        (_, true) => D::ask(conn, &Enter::<64, true>(slots)).await,
-        (_, false) => D::ask(conn, &Enter::<64, false>(slots)).await,
+        (..=4, true) => D::ask_diagnosed(conn, &Enter::<4, true>(slots)).await,
+        (..=4, false) => D::ask_diagnosed(conn, &Enter::<4, false>(slots)).await,
+        (..=16, true) => D::ask_diagnosed(conn, &Enter::<16, true>(slots)).await,
+        (..=16, false) => D::ask_diagnosed(conn, &Enter::<16, false>(slots)).await,
+        (_, true) => D::ask_diagnosed(conn, &Enter::<64, true>(slots)).await,
+        (_, false) => D::ask_diagnosed(conn, &Enter::<64, false>(slots)).await,
     }
 }
 

@@ -2,24 +2,23 @@
 
 use std::time::Duration;
 
-use diesel::result::Error;
-
 use crate::{
     deadline::{Deadline, Timeout},
-    driver::{
-        Driver,
-        error_number::{DEADLOCK, error_number},
-    },
+    driver::{Driver, error_number::DEADLOCK, out_of_step::OutOfStep},
     error::NamedLockError,
     name::LockName,
     statement::{
         acquire::{Answer, GetLock, GetLockOnMysql, GetLockOrAskOnce},
+        ask_again::Failed,
         diagnostics::NOT_RECORDED,
         wait::Wait,
     },
 };
 
 use super::ask::holds_lock;
+
+/// In seconds. An endless async wait queues again after this time, since only an answer shows that its connection is alive.
+const ENDLESS_WAIT_STEP: u32 = 30;
 
 /// Waits in the server's queue.
 ///
@@ -32,18 +31,41 @@ pub(super) async fn wait_for_lock<D: Driver<C>, C>(
     deadline: Deadline,
     wait: Timeout,
 ) -> Result<Answer, NamedLockError> {
-    let answer = match Wait::from(wait) {
-        Wait::Seconds(seconds) => D::ask(conn, &GetLock { name, seconds }).await.map(|answer| (answer, true)),
+    if !waits_in_steps::<D, C>(deadline) {
+        return wait_once::<D, C>(conn, name, deadline, wait.into()).await;
+    }
+    loop {
+        match wait_once::<D, C>(conn, name, deadline, Wait::Seconds(ENDLESS_WAIT_STEP)).await {
+            Ok(Answer::Busy) => {}
+            ended => return ended,
+        }
+    }
+}
+
+fn waits_in_steps<D: Driver<C>, C>(deadline: Deadline) -> bool {
+    D::IS_ASYNC && Wait::from(deadline.remaining()) == Wait::ENDLESS
+}
+
+async fn wait_once<D: Driver<C>, C>(
+    conn: &mut C,
+    name: &LockName,
+    deadline: Deadline,
+    wait: Wait,
+) -> Result<Answer, NamedLockError> {
+    let answer = match wait {
+        Wait::Seconds(seconds) => D::ask_diagnosed(conn, &GetLock { name, seconds }).await.map(|answer| (answer, true)),
         // MySQL asks once first, so that a free lock costs it one round trip, too.
-        Wait::Millis(millis) => D::ask(conn, &GetLockOrAskOnce { name, seconds: f64::from(millis) / 1000.0 }).await,
+        Wait::Millis(millis) => {
+            D::ask_diagnosed(conn, &GetLockOrAskOnce { name, seconds: f64::from(millis) / 1000.0 }).await
+        }
     };
     match answer {
         Ok((Answer::Busy, false)) => wait_by_hint::<D, C>(conn, name, deadline).await,
         Ok((answer, _)) => Ok(answer),
-        Err(error) => match error_number::<D, C>(conn, &error).await {
-            Some(MYSQL_TIME_LIMIT) if deadline.waits() => wait_beyond_limit::<D, C>(conn, name, deadline, error).await,
-            number => Err(explain(name, deadline, number, error)),
-        },
+        Err(failed) if failed.number == Some(MYSQL_TIME_LIMIT) && deadline.waits() => {
+            wait_beyond_limit::<D, C>(conn, name, deadline, failed).await
+        }
+        Err(failed) => Err(explain(name, deadline, failed)),
     }
 }
 
@@ -52,12 +74,12 @@ async fn wait_beyond_limit<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
-    limited: Error,
+    limited: Failed,
 ) -> Result<Answer, NamedLockError> {
     // The grant may have come at that very moment.
     match holds_lock::<D, C>(conn, name).await {
         Ok(false) => wait_by_hint::<D, C>(conn, name, deadline).await,
-        _ => Err(explain(name, deadline, Some(MYSQL_TIME_LIMIT), limited)),
+        _ => Err(explain(name, deadline, limited)),
     }
 }
 
@@ -74,33 +96,24 @@ async fn wait_by_hint<D: Driver<C>, C>(
     if millis == 0 {
         return Ok(Answer::Busy);
     }
-    match D::ask(conn, &GetLockOnMysql { name, millis }).await {
-        Ok(answer) => Ok(answer),
-        Err(error) => match error_number::<D, C>(conn, &error).await {
-            // This statement's own limit. No answer: the lock is in doubt. The longest limit is no timeout, but 49 days.
-            Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => Err(timed_out(name.clone(), deadline)),
-            Some(NOT_RECORDED) | None if deadline.has_passed() => Err(timed_out(name.clone(), deadline)),
-            number => Err(explain(name, deadline, number, error)),
-        },
-    }
-}
-
-/// Asks for the server's error number, and explains the error by it.
-pub(super) async fn explain_failed<D: Driver<C>, C>(
-    conn: &mut C,
-    name: &LockName,
-    deadline: Deadline,
-    error: Error,
-) -> NamedLockError {
-    explain(name, deadline, error_number::<D, C>(conn, &error).await, error)
+    let seconds = if waits_in_steps::<D, C>(deadline) { ENDLESS_WAIT_STEP } else { millis / 1000 + 1 };
+    D::ask_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
+        // This statement's own limit. No answer: the lock is in doubt. The longest limit is no timeout, but 49 days.
+        Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
+        Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfStep::is(&failed.error) => {
+            timed_out(name.clone(), deadline)
+        }
+        _ => explain(name, deadline, failed),
+    })
 }
 
 pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
 
 /// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be asked for.
-pub(super) fn explain(name: &LockName, deadline: Deadline, number: Option<i32>, source: Error) -> NamedLockError {
+pub(super) fn explain(name: &LockName, deadline: Deadline, Failed { number, error: source }: Failed) -> NamedLockError {
     let name = name.clone();
     match number {
+        _ if OutOfStep::is(&source) => NamedLockError::Broken { name, source },
         Some(DEADLOCK | 3058) => NamedLockError::Deadlock { name, source: Some(source) },
         Some(1317 | 1969 | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
             NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) }

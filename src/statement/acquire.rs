@@ -1,5 +1,7 @@
 //! The acquire of a lock.
 
+use std::time::Duration;
+
 use diesel::{
     mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
@@ -49,12 +51,13 @@ pub(crate) struct GetLockOrAskOnce<'a> {
     pub(crate) seconds: f64,
 }
 
-/// Waits for a part of a second on MySQL: by an execution time limit. `GET_LOCK`'s own timeout is a second longer.
+/// Waits for a part of a second on MySQL: by an execution time limit, unless `GET_LOCK`'s own timeout of `seconds` comes first.
 ///
 /// The limit stands in a hint, which takes a literal only, so the statement is not to be cached.
 pub(crate) struct GetLockOnMysql<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) millis: u32,
+    pub(crate) seconds: u32,
 }
 
 fn push_question<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
@@ -98,7 +101,7 @@ impl QueryFragment<Mysql> for GetLockOnMysql<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         out.push_sql("GET_LOCK(");
         push_name(&mut out, self.name)?;
-        out.push_sql(&format!(", {}), ", self.millis / 1000 + 1));
+        out.push_sql(&format!(", {}), ", self.seconds));
         push_session(&mut out, self.name)
     }
 }
@@ -122,8 +125,8 @@ impl Statement for GetLock<'_> {
     type Row = (Option<i32>, Option<u64>);
     type Answer = Answer;
 
-    fn waits(&self) -> bool {
-        true
+    fn wait(&self) -> Duration {
+        Duration::from_secs(self.seconds.into())
     }
 
     fn read(&self, (answer, session): Self::Row) -> Answer {
@@ -135,8 +138,8 @@ impl Statement for GetLockOrAskOnce<'_> {
     type Row = (Option<i32>, Option<u64>, i32);
     type Answer = (Answer, bool);
 
-    fn waits(&self) -> bool {
-        true
+    fn wait(&self) -> Duration {
+        Duration::from_secs_f64(self.seconds)
     }
 
     fn read(&self, (answer, session, has_waited): Self::Row) -> (Answer, bool) {
@@ -148,8 +151,8 @@ impl Statement for GetLockOnMysql<'_> {
     type Row = (Option<i32>, Option<u64>);
     type Answer = Answer;
 
-    fn waits(&self) -> bool {
-        true
+    fn wait(&self) -> Duration {
+        Duration::from_secs(self.seconds.into()).min(Duration::from_millis(self.millis.into()))
     }
 
     fn is_cached(&self) -> bool {

@@ -7,7 +7,7 @@ use diesel::result::Error;
 use super::diagnostics::NOT_RECORDED;
 use crate::driver::{
     Driver,
-    error_number::{DEADLOCK, error_number},
+    error_number::{DEADLOCK, READ_ONLY, error_number},
     out_of_step::OutOfStep,
     retry,
 };
@@ -76,6 +76,11 @@ impl<P: Iterator<Item = Duration>> Attempts<P> {
             return Err(Failed { number: None, error });
         }
         let number = error_number::<D, C>(conn, &error).await;
+        D::clear_cache(conn);
+        if number.is_some_and(|number| READ_ONLY.contains(&number)) {
+            // The server may be a demoted primary, and a new connection may reach the new one.
+            D::mark_broken(conn);
+        }
         if !self.unless.may_repeat(number) {
             return Err(Failed { number, error });
         }

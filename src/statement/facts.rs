@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     pub(crate) members: Result<Vec<Member>, OperatorError>,
     /// What it answered when it was asked several times who this session is.
     pub(crate) connection_ids: Vec<u64>,
+    /// The servers that answered `SHOW`, a plain `SELECT`, and a `SELECT` with a lock function.
+    pub(crate) servers: Vec<String>,
     /// Whether MySQL Router told the server for which client it opened this session.
     pub(crate) by_router: bool,
     /// Whether `named_lock_fences` in the current database has the format of the first release.
@@ -65,6 +67,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         _ => Ok(Vec::new()),
     };
     let connection_ids = connection_ids::<D, C>(conn).await?;
+    let servers = servers::<D, C>(conn, &variables).await;
     let by_router = by_router::<D, C>(conn).await;
     let has_outdated_fences = has_outdated_fences::<D, C>(conn).await;
     let version = version.into_string();
@@ -76,6 +79,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         sources,
         members,
         connection_ids,
+        servers,
         by_router,
         has_outdated_fences,
     })
@@ -86,7 +90,7 @@ const VARIABLES: &str = "
         'version_comment', 'read_only', 'super_read_only', 'innodb_read_only', 'wsrep_on', 'wsrep_cluster_name',
         'group_replication_group_name', 'group_replication_single_primary_mode', 'aurora_version', 'autocommit',
         'wait_timeout', 'idle_transaction_timeout', 'max_execution_time', 'max_statement_time', 'thread_handling',
-        'thread_pool_max_threads', 'max_connections')";
+        'thread_pool_max_threads', 'max_connections', 'hostname', 'port', 'server_id')";
 const GLOBAL_VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'autocommit'";
 const STATUS: &str = "SHOW STATUS WHERE Variable_name = 'wsrep_cluster_status'";
 
@@ -151,6 +155,21 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
         ids.push(answer.ok_or(Error::NotFound)?.id);
     }
     Ok(ids)
+}
+
+/// Leaves out a query that fails, as it may on a product that only resembles MySQL.
+async fn servers<D: Driver<C>, C>(conn: &mut C, shown: &Variables) -> Vec<String> {
+    let shown: Option<Vec<_>> =
+        ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| shown.get(*name).cloned()).collect();
+    let mut servers = Vec::from_iter(shown.map(|parts| parts.join(":")));
+    // A proxy routes by the text, so the lock function need not be called.
+    for lock_function in ["0", "IF(FALSE, GET_LOCK('diesel-named-lock', 0), 0)"] {
+        let query = format!(
+            "SELECT {lock_function}, 'server' AS Variable_name, CONCAT_WS(':', @@hostname, @@port, @@server_id) AS Value"
+        );
+        servers.extend(variables::<D, C>(conn, &query).await.unwrap_or_default().into_values());
+    }
+    servers
 }
 
 #[derive(QueryableByName)]

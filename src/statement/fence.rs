@@ -2,7 +2,7 @@
 
 use diesel::{
     mysql::Mysql,
-    query_builder::{AstPass, Query, QueryFragment},
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::{BigInt, Binary, Bool, Nullable, Unsigned},
 };
@@ -10,8 +10,8 @@ use diesel::{
 use super::{
     Statement,
     ask_again::{Failed, Unless, again},
-    cached, push_name,
-    transaction::{commit, commit_again},
+    cached, not_cached, push_name, push_table,
+    transaction::{commit, commit_first},
 };
 use crate::{
     driver::{Driver, retry::pauses},
@@ -23,7 +23,8 @@ struct SpendToken<'a> {
     key: &'a [u8],
 }
 
-pub(crate) struct AskToken<'a> {
+/// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same server.
+pub(crate) struct AskToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
@@ -39,16 +40,17 @@ pub(crate) struct NewestToken<'a> {
 
 impl QueryFragment<Mysql> for SpendToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("INSERT INTO named_lock_fences (name, token) VALUES (");
+        push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
         out.push_bind_param::<Binary, _>(self.key)?;
         out.push_sql(", LAST_INSERT_ID(1)) ON DUPLICATE KEY UPDATE token = LAST_INSERT_ID(token + 1)");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for AskToken<'_> {
+impl<const RESET: bool> QueryFragment<Mysql> for AskToken<'_, RESET> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("LAST_INSERT_ID(), @@autocommit, IS_USED_LOCK(");
+        out.push_sql(if RESET { "LAST_INSERT_ID(0)" } else { "LAST_INSERT_ID()" });
+        out.push_sql(", @@autocommit, IS_USED_LOCK(");
         push_name(&mut out, self.lock)?;
         out.push_sql(") <=> CONNECTION_ID()");
         Ok(())
@@ -57,14 +59,14 @@ impl QueryFragment<Mysql> for AskToken<'_> {
 
 impl QueryFragment<Mysql> for CountCheck<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
+        push_table(&mut out, "UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
         out.push_bind_param::<Binary, _>(self.key)
     }
 }
 
 impl QueryFragment<Mysql> for NewestToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("(SELECT token FROM named_lock_fences WHERE name = ");
+        push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
         out.push_bind_param::<Binary, _>(self.key)?;
         // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer (1020).
         out.push_sql(" LIMIT 1 FOR UPDATE)");
@@ -72,7 +74,7 @@ impl QueryFragment<Mysql> for NewestToken<'_> {
     }
 }
 
-impl Query for AskToken<'_> {
+impl<const RESET: bool> Query for AskToken<'_, RESET> {
     type SqlType = (Unsigned<BigInt>, BigInt, Bool);
 }
 
@@ -80,14 +82,13 @@ impl Query for NewestToken<'_> {
     type SqlType = Nullable<Unsigned<BigInt>>;
 }
 
-cached!(
-    SpendToken<'_> => SpendToken<'static>,
-    AskToken<'_> => AskToken<'static>,
-    CountCheck<'_> => CountCheck<'static>,
-    NewestToken<'_> => NewestToken<'static>,
-);
+cached!(AskToken<'_, true> => AskToken<'static, true>, AskToken<'_, false> => AskToken<'static, false>);
+not_cached!(SpendToken<'_>, CountCheck<'_>, NewestToken<'_>);
 
-impl Statement for AskToken<'_> {
+impl<const RESET: bool> Statement for AskToken<'_, RESET>
+where
+    Self: QueryId,
+{
     type Row = (u64, i64, bool);
     type Answer = Self::Row;
 
@@ -100,34 +101,40 @@ impl Statement for NewestToken<'_> {
     type Row = Option<u64>;
     type Answer = Self::Row;
 
+    fn is_cached(&self) -> bool {
+        false
+    }
+
     fn read(&self, row: Self::Row) -> Self::Answer {
         row
     }
 }
 
-/// A token, and whether this session holds the lock that it is of.
-pub(crate) struct Spent {
-    pub(crate) token: u64,
-    pub(crate) is_held: bool,
-}
-
 /// The next token of this lock, committed. A transaction that raw SQL has begun is committed first, so that a failure here undoes nothing
 /// of the application's. MySQL has no variable that tells whether there is one.
 ///
-/// Both statements are asked again if one fails: a token that is spent twice does no harm, and after an error, what
+/// Returns `None` unless one session holds the lock and has issued the token.
+///
+/// All statements are sent again if one fails: a token that is spent twice does no harm, and after an error, what
 /// `LAST_INSERT_ID()` says is undefined (MySQL manual, "Information Functions").
-pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> Result<Spent, Failed> {
-    commit_again::<D, C>(conn).await?;
+pub(crate) async fn next_token<D: Driver<C>, C>(
+    conn: &mut C,
+    lock: &LockName,
+    key: &[u8],
+) -> Result<Option<u64>, Failed> {
+    commit_first::<D, C>(conn).await?;
     again!(D, conn, Unless::Undone, spend_token::<D, C>(conn, lock, key).await)
 }
 
-async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Spent> {
+async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
+    // After the reset, a token in the session that holds the lock can only come from this `INSERT`.
+    let (_, _, true) = D::ask(conn, &AskToken::<true> { lock }).await? else { return Ok(None) };
     D::change(conn, SpendToken { key }).await?;
-    let (token, autocommit, is_held) = D::ask(conn, &AskToken { lock }).await?;
+    let (token, autocommit, is_held) = D::ask(conn, &AskToken::<false> { lock }).await?;
     if autocommit == 0 {
         commit::<D, C>(conn).await?;
     }
-    Ok(Spent { token, is_held })
+    Ok((is_held && token > 0).then_some(token))
 }
 
 /// The newest token of this lock, which stays the newest until the transaction around this ends.

@@ -15,6 +15,8 @@ pub(crate) struct WithoutTypes<'a, S>(pub(crate) &'a S);
 
 impl<S: Statement> QueryFragment<Mysql> for WithoutTypes<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        // If the connection has not prepared it, nothing may be sent. mysql_async refuses a text with both kinds of placeholders.
+        out.push_sql("DO ?, :close_connection");
         let mut parameters = RawBytesBindCollector::new();
         NumberedSelect { statement: self.0, number: 0 }.collect_binds(&mut parameters, &mut (), &Mysql)?;
         parameters.metadata.clear();

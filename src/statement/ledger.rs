@@ -10,12 +10,12 @@ use diesel::{
     Queryable,
     deserialize::{FromSql, FromSqlRow},
     mysql::{Mysql, MysqlValue},
-    query_builder::{AstPass, Query, QueryFragment, QueryId},
+    query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Binary, Bool, Datetime, Integer, Nullable, Unsigned},
 };
 
-use super::server_time::ServerTime;
+use super::{not_cached, push_table, server_time::ServerTime};
 use crate::driver::Driver;
 
 /// The rows of one job, and of one of its keys if there is one.
@@ -95,7 +95,7 @@ struct ReadRows<'a>(Rows<'a>);
 
 struct ReadAll;
 
-struct WriteStart<'a, const HAS_KEY: bool>(Rows<'a>, Start<'a>);
+struct WriteStart<'a>(Rows<'a>, Start<'a>);
 
 struct WriteEnd<'a> {
     rows: Rows<'a>,
@@ -126,7 +126,8 @@ impl QueryFragment<Mysql> for ReadRows<'_> {
         out.push_bind_param::<Binary, _>(self.0.job)?;
         // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the new name
         // since 5.7.20, and only that one since 8.0.3.
-        out.push_sql(
+        push_table(
+            &mut out,
             ") IS NULL AND (/*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED') \
              FROM named_lock_ledger",
         );
@@ -142,14 +143,14 @@ impl QueryFragment<Mysql> for ReadAll {
         out.push_sql("SELECT job, ");
         out.push_sql(COLUMNS);
         // Whether the lock is free: not asked for, for a name that was written there by hand may be none.
-        out.push_sql(", 0 FROM named_lock_ledger ORDER BY job, job_key");
+        push_table(&mut out, ", 0 FROM named_lock_ledger ORDER BY job, job_key");
         // All rows, also if `sql_select_limit` says less.
         out.push_sql(" LIMIT 18446744073709551615");
         Ok(())
     }
 }
 
-impl<const HAS_KEY: bool> WriteStart<'_, HAS_KEY> {
+impl WriteStart<'_> {
     fn push_row<'b>(&'b self, out: &mut AstPass<'_, 'b, Mysql>, key: Option<&'b [u8]>) -> QueryResult<()> {
         out.push_sql("(");
         out.push_bind_param::<Binary, _>(self.0.job)?;
@@ -175,15 +176,16 @@ impl<const HAS_KEY: bool> WriteStart<'_, HAS_KEY> {
     }
 }
 
-impl<const HAS_KEY: bool> QueryFragment<Mysql> for WriteStart<'_, HAS_KEY> {
+impl QueryFragment<Mysql> for WriteStart<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         let Start { host, process_id, runs, runs_of_key } = &self.1;
-        out.push_sql(
+        push_table(
+            &mut out,
             "INSERT INTO named_lock_ledger \
              (job, job_key, runs, started_at, counts_from, host, process_id, connection_id) VALUES ",
         );
         self.push_row(&mut out, None)?;
-        if let (true, Some(key)) = (HAS_KEY, self.0.key) {
+        if let Some(key) = self.0.key {
             out.push_sql(", ");
             self.push_row(&mut out, Some(key))?;
         }
@@ -206,7 +208,7 @@ impl<const HAS_KEY: bool> QueryFragment<Mysql> for WriteStart<'_, HAS_KEY> {
 
 impl QueryFragment<Mysql> for WriteEnd<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("UPDATE named_lock_ledger SET ended_at = UTC_TIMESTAMP(6), error = ");
+        push_table(&mut out, "UPDATE named_lock_ledger SET ended_at = UTC_TIMESTAMP(6), error = ");
         out.push_bind_param::<Nullable<Binary>, _>(&self.error)?;
         self.rows.push_filter(&mut out)?;
         out.push_sql(" AND connection_id = CONNECTION_ID()");
@@ -216,7 +218,7 @@ impl QueryFragment<Mysql> for WriteEnd<'_> {
 
 impl QueryFragment<Mysql> for CountFromNow<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("UPDATE named_lock_ledger SET counts_from = UTC_TIMESTAMP(6)");
+        push_table(&mut out, "UPDATE named_lock_ledger SET counts_from = UTC_TIMESTAMP(6)");
         self.0.push_filter(&mut out)?;
         out.push_sql(" AND counts_from > UTC_TIMESTAMP(6)");
         Ok(())
@@ -247,30 +249,7 @@ impl Query for ReadAll {
     type SqlType = (Binary, EntrySqlType);
 }
 
-impl QueryId for ReadRows<'_> {
-    type QueryId = ReadRows<'static>;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
-
-impl QueryId for ReadAll {
-    type QueryId = Self;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
-
-impl<const HAS_KEY: bool> QueryId for WriteStart<'_, HAS_KEY> {
-    type QueryId = WriteStart<'static, HAS_KEY>;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
-
-impl QueryId for WriteEnd<'_> {
-    type QueryId = WriteEnd<'static>;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
-
-impl QueryId for CountFromNow<'_> {
-    type QueryId = CountFromNow<'static>;
-    const HAS_STATIC_QUERY_ID: bool = true;
-}
+not_cached!(ReadRows<'_>, ReadAll, WriteStart<'_>, WriteEnd<'_>, CountFromNow<'_>);
 
 /// Those of the rows that there are.
 pub(crate) async fn read<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<Vec<Entry>> {
@@ -284,11 +263,7 @@ pub(crate) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<(
 
 /// Writes that a run begins.
 pub(crate) async fn write_start<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, start: Start<'_>) -> QueryResult<()> {
-    let written = match rows.key {
-        None => D::change(conn, WriteStart::<false>(rows, start)).await,
-        Some(_) => D::change(conn, WriteStart::<true>(rows, start)).await,
-    };
-    written.map(drop)
+    D::change(conn, WriteStart(rows, start)).await.map(drop)
 }
 
 /// Writes how this session's run ended. Returns the number of rows: 0 if the last run that the ledger knows is not of this

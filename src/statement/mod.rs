@@ -27,6 +27,7 @@ pub(crate) mod privilege;
 pub(crate) mod process_list;
 #[cfg(feature = "operator")]
 pub(crate) mod question;
+pub(crate) mod read_only;
 pub(crate) mod release;
 pub(crate) mod select;
 #[cfg(feature = "job")]
@@ -42,6 +43,8 @@ pub(crate) mod wait;
 pub(crate) mod whereabouts;
 pub(crate) mod who_am_i;
 pub(crate) mod who_holds;
+
+use std::time::Duration;
 
 use diesel::{
     deserialize::FromSqlRow,
@@ -68,9 +71,9 @@ pub(crate) trait Statement: Query + QueryFragment<Mysql> + QueryId + Scripted {
     type Row: FromSqlRow<Self::SqlType, Mysql>;
     type Answer: 'static;
 
-    /// Whether the answer may take long, because the statement waits for a lock.
-    fn waits(&self) -> bool {
-        false
+    /// How long the statement waits for a lock, at most.
+    fn wait(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Whether Diesel keeps it prepared.
@@ -90,6 +93,12 @@ pub(crate) trait Statement: Query + QueryFragment<Mysql> + QueryId + Scripted {
 /// would change the name.
 fn push_name<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
     out.push_bind_param::<Binary, _>(name.as_str().as_bytes())
+}
+
+/// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.
+fn push_table(out: &mut AstPass<'_, '_, Mysql>, sql: &str) {
+    out.unsafe_to_cache_prepared();
+    out.push_sql(sql);
 }
 
 /// Statements that stay in the cache, each under its own type.

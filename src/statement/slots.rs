@@ -11,7 +11,7 @@ use diesel::{
 };
 
 use super::{Statement, not_cached, push_name};
-use crate::{connection_id::ConnectionId, name::LockName, slots::Slots};
+use crate::{connection_id::ConnectionId, family::FamilyKind, name::LockName, slots::Slots};
 
 /// The server's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -241,16 +241,24 @@ impl Statement for FirstHeld<'_> {
     }
 }
 
-/// Asks whether any of the slots is free.
+/// Asks whether any of the slots is free, and no writer is seen to wait for it: see [`Slots::all_names`].
 pub(crate) struct IsAnyFree<'a>(pub(crate) &'a Slots);
 
 impl QueryFragment<Mysql> for IsAnyFree<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
-        out.push_sql("0");
+        out.push_sql("(0");
         for name in self.0.slots() {
             out.push_sql(" OR IS_USED_LOCK(");
             push_name(&mut out, name)?;
             out.push_sql(") IS NULL");
+        }
+        out.push_sql(")");
+        if let (FamilyKind::Shared, Some(last)) = (self.0.kind, self.0.slots().last()) {
+            out.push_sql(" AND NOT FIELD(IS_USED_LOCK(");
+            push_name(&mut out, last)?;
+            out.push_sql(")");
+            push_holder(&mut out, self.0.turnstile())?;
+            out.push_sql(")");
         }
         Ok(())
     }

@@ -31,7 +31,15 @@ pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// The same, repeated if `KILL QUERY` may have struck it.
+/// The same before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a dead async connection.
+pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
+    if D::is_in_test_transaction(conn) {
+        return Ok(());
+    }
+    again!(D, conn, Unless::Interrupted, D::execute(conn, Commit).await)
+}
+
+/// Commits, again if `KILL QUERY` may have struck it.
 pub(crate) async fn commit_again<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     again!(D, conn, Unless::Interrupted, commit::<D, C>(conn).await)
 }

@@ -14,6 +14,10 @@ pub(crate) enum Wait {
 /// "For ever": 31 years. Negative timeouts mean it on MySQL only, and MariaDB's arithmetic overflows well above it.
 const LONGEST: u32 = 1_000_000_000;
 
+impl Wait {
+    pub(crate) const ENDLESS: Self = Self::Seconds(LONGEST);
+}
+
 impl From<Timeout> for Wait {
     /// Rounds up to the millisecond, so that a waiter never gives up too early.
     fn from(timeout: Timeout) -> Self {

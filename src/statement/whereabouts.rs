@@ -10,6 +10,7 @@ use diesel::{
 use super::{
     Statement, cached,
     held_on::{SERVER_RUN, ServerRun, ServerRunRow, ServerRunSqlType},
+    read_only::IsReadOnly,
     session_timeouts::{AskTimeouts, Timeouts},
 };
 
@@ -39,8 +40,8 @@ impl QueryFragment<Mysql> for AskWhereabouts {
         );
         out.push_sql(SERVER_RUN);
         out.push_sql(", ");
-        // A number, or from MariaDB 12 on a word, of which there are several beside `ON`.
-        out.push_sql("CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') AS SIGNED), ");
+        IsReadOnly.walk_ast(out.reborrow())?;
+        out.push_sql(", ");
         AskTimeouts.walk_ast(out.reborrow())?;
         Ok(())
     }

@@ -283,7 +283,8 @@ fn a_session_that_has_to_be_killed_is_killed_however_often_that_is_struck() {
         let mut conn = struck.connect();
         let own = id(&mut conn);
         let outcome: Outcome<_> = struck.lock().run(&mut conn, |_| {
-            struck.proxy.strike(RELEASES + times, "");
+            // The `KILL` calls a lock function, too.
+            struck.proxy.strike(RELEASES + times, "_LOCK(");
             Ok(())
         });
         assert!(

@@ -1,6 +1,9 @@
 //! A part of a stage: a runtime, and an async pool of one.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    time::{Duration, Instant},
+};
 
 use diesel::{QueryableByName, sql_query, sql_types::BigInt};
 use diesel_async::{
@@ -79,7 +82,9 @@ impl<'s> Room<'s> {
             let mut conn = self.pool.get_owned().await.expect("a checkout");
             conn.batch_execute("SET @known = 1").await.expect("a working connection");
             let id = number(&mut conn, "SELECT CONNECTION_ID() AS number").await;
-            (conn, u64::try_from(id).expect("a connection id"))
+            let id = u64::try_from(id).expect("a connection id");
+            self.stage.track(id);
+            (conn, id)
         })
     }
 
@@ -137,6 +142,7 @@ impl<'s> Room<'s> {
 
     /// Notes which connection the pool serves. It has to work, and to hold nothing.
     pub fn serves(&self) {
+        let start = Instant::now();
         self.block_on(async {
             let mut conn = self.pool.get_owned().await.expect("a checkout after the fault");
             let known = number(&mut conn, "SELECT @known IS NOT NULL AS number").await == 1;
@@ -148,7 +154,7 @@ impl<'s> Room<'s> {
                 })
                 .await;
             self.stage.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
-            self.stage.served(known);
+            self.stage.served(known, number(&mut conn, "SELECT CONNECTION_ID() AS number").await as u64, start);
         });
     }
 }

@@ -154,8 +154,8 @@ fn silent_then_closed(stage: &Stage) {
 }
 
 fn next_one_gives_up(stage: &Stage) {
-    // It is to be seen in line before, also on a busy machine.
-    silent(stage, Duration::from_secs(10), |network, locks| {
+    // It is to be seen in line before, also on a busy machine. After 10 seconds, it would get the turn.
+    silent(stage, Duration::from_secs(6), |network, locks| {
         wait_until("the next one to give up", || waiting(stage, locks) == 0);
         network.resume();
     });

@@ -22,7 +22,7 @@ use test_server::Server;
 use crate::{
     lock::Kind,
     perform::ON_PURPOSE,
-    scenario::{AT_ONCE, Observed, Outcome, Served},
+    scenario::{AT_ONCE, Observed, Outcome, SOON, Served},
     sql::*,
 };
 
@@ -46,6 +46,9 @@ pub struct Stage {
     successor: Mutex<MysqlConnection>,
     bystander: Mutex<Bystander>,
     observed: Mutex<Observed>,
+    /// The sessions that went through a fault.
+    sessions: Mutex<Vec<u64>>,
+    pools: AtomicU32,
 }
 
 /// A session that holds a lock of its own all the time.
@@ -73,6 +76,8 @@ impl Stage {
             successor: Mutex::new(open()),
             bystander: Mutex::new(Bystander::holding(format!("bystander_{number}"), open())),
             observed: Mutex::default(),
+            sessions: Mutex::default(),
+            pools: AtomicU32::new(0),
             server,
         }
     }
@@ -111,6 +116,7 @@ impl Stage {
     }
 
     pub fn pool_at(&self, url: &str) -> Connections {
+        self.pools.fetch_add(1, Ordering::Relaxed);
         let pool = Pool::builder().max_size(1).connection_timeout(PATIENCE).build(Manager::new(url));
         pool.expect("a pool")
     }
@@ -328,11 +334,13 @@ impl Stage {
         let mut conn = pool.get().expect("a checkout");
         conn.batch_execute("SET @known = 1").expect("a working connection");
         let id = id(&mut conn);
+        self.track(id);
         (conn, id)
     }
 
     /// Notes which connection the pool serves. It has to work, and to hold nothing.
     pub fn serves(&self, pool: &Connections) {
+        let start = Instant::now();
         let mut conn = pool.get().expect("a checkout after the fault");
         let known = number(&mut conn, "SELECT @known IS NOT NULL AS number") == Some(1);
         let outcome: Work = self.lock().no_wait().run_transaction(&mut conn, |conn| {
@@ -340,10 +348,25 @@ impl Stage {
             Ok(())
         });
         self.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
-        self.served(known);
+        self.served(known, id(&mut conn), start);
     }
 
-    pub fn served(&self, known: bool) {
+    pub fn track(&self, session: u64) {
+        self.sessions.lock().unwrap().push(session);
+    }
+
+    /// Checks the rules of recovery: the section after the fault, begun at `start`, has succeeded in time on `session`, and the server soon
+    /// has only one session for each pool.
+    pub fn served(&self, known: bool, session: u64, start: Instant) {
+        self.check(start.elapsed() < SOON, "the next section came too late");
+        let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();
+        let query = format!(
+            "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST WHERE ID IN (0{earlier}) AND ID <> {session}"
+        );
+        let other_pools = self.pools.load(Ordering::Relaxed).saturating_sub(1);
+        let (fits, start) = (|| number(&mut *self.control(), &query) <= Some(other_pools.into()), Instant::now());
+        wait_until("the replaced sessions to end", || fits() || start.elapsed() > SOON);
+        self.check(fits(), "the server has more sessions than the pool");
         self.observe().pool.insert(if known { Served::Kept } else { Served::Replaced });
     }
 
@@ -356,6 +379,7 @@ impl Stage {
 
     /// Another server has taken the place of this one.
     pub fn move_to(&self, server: &Server) {
+        self.sessions.lock().unwrap().clear();
         *self.control() = connect(server.url());
         *self.successor.lock().unwrap_or_else(PoisonError::into_inner) = connect(server.url());
     }

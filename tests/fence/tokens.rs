@@ -20,7 +20,7 @@ testkit::trials![
     a_token_is_spent_whatever_becomes_of_the_work,
     a_section_whose_session_was_killed_is_lost_and_its_token_spent,
     a_section_that_does_not_get_the_lock_spends_no_token,
-    a_section_with_a_token_takes_five_round_trips,
+    a_section_with_a_token_takes_seven_round_trips,
 ];
 
 fn tokens_begin_at_one_and_go_up_by_every_section() {
@@ -120,12 +120,12 @@ fn round_trips_so_far(conn: &mut MysqlConnection) -> i64 {
     rows.iter().map(|row| row.value.parse::<i64>().unwrap()).sum()
 }
 
-fn a_section_with_a_token_takes_five_round_trips() {
+fn a_section_with_a_token_takes_seven_round_trips() {
     let (database, name) = (database_with_fences(), fresh("cost"));
     let mut conn = database.connect();
     token(&mut conn, &name);
     let first = round_trips_so_far(&mut conn);
     let second = round_trips_so_far(&mut conn);
     token(&mut conn, &name);
-    assert_eq!(round_trips_so_far(&mut conn) - second - (second - first), 5);
+    assert_eq!(round_trips_so_far(&mut conn) - second - (second - first), 7);
 }

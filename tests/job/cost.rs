@@ -33,7 +33,7 @@ pub fn counted(conn: &mut MysqlConnection, work: impl FnOnce(&mut MysqlConnectio
 
 /// The very first one does not know yet that its session commits each statement by itself.
 #[test]
-fn a_run_takes_nine_round_trips_the_very_first_three_more_and_one_that_is_not_due_two() {
+fn a_run_takes_thirteen_round_trips_the_very_first_three_more_and_one_that_is_not_due_three() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let often = |job: SingletonJob| job.at_most_every(Duration::from_micros(1));
@@ -43,15 +43,15 @@ fn a_run_takes_nine_round_trips_the_very_first_three_more_and_one_that_is_not_du
     let mut ran = |job: &SingletonJob| counted(&mut conn, |conn| assert_eq!(run(job, conn).unwrap(), RAN));
     let (hourly, keyed, both) = (job("cost"), job("cost"), job("cost"));
     let first = [often(hourly.clone()), keyed.clone().once_for(1), often(both.clone()).once_for(1)];
-    assert_eq!(first.each_ref().map(&mut ran), [12; 3]);
+    assert_eq!(first.each_ref().map(&mut ran), [16; 3]);
     let next = [often(hourly.clone()), keyed.clone().once_for(2), often(both.clone()).once_for(2)];
-    assert_eq!(next.each_ref().map(&mut ran), [9; 3]);
+    assert_eq!(next.each_ref().map(&mut ran), [13; 3]);
     for done in [hourly.at_most_every(HOUR), keyed.once_for(1), both.at_most_every(HOUR).once_for(3)] {
         let not_due = counted(&mut conn, |conn| {
             assert!(matches!(run(&done, conn).unwrap(), JobOutcome::NotDue { .. }));
         });
         let status = counted(&mut conn, |conn| drop(done.status(conn).unwrap()));
-        assert_eq!((not_due, status), (2, 1), "{done:?}");
+        assert_eq!((not_due, status), (3, 2), "{done:?}");
     }
 }
 
@@ -63,7 +63,7 @@ fn a_job_without_a_ledger_takes_two_round_trips() {
 }
 
 #[test]
-fn the_status_of_a_run_that_has_not_ended_takes_two_round_trips_and_four_if_it_never_will() {
+fn the_status_of_a_run_that_has_not_ended_takes_three_round_trips_and_six_if_it_never_will() {
     let (database, job) = (database_with_ledger(), job("cost_status").at_most_every(HOUR));
     let mut conn = database.connect();
     let mut status = |state| {
@@ -71,7 +71,7 @@ fn the_status_of_a_run_that_has_not_ended_takes_two_round_trips_and_four_if_it_n
         (took(&mut conn), took(&mut conn)).1
     };
     abandon(&job, &database);
-    assert_eq!(status(JobState::Abandoned), 4);
+    assert_eq!(status(JobState::Abandoned), 6);
     let running = job.run(&mut database.connect(), |_| Ok::<_, JobError>(status(JobState::Running)));
-    assert_eq!(running.unwrap(), JobOutcome::Ran(2));
+    assert_eq!(running.unwrap(), JobOutcome::Ran(3));
 }

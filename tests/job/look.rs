@@ -97,7 +97,7 @@ fn a_run_whose_end_is_written_but_not_committed_is_busy() {
     }
 }
 
-/// Two for the look, and three under the lock.
+/// Three for the look, and four under the lock.
 #[test]
 fn sessions_that_read_what_is_not_committed_ask_under_the_lock() {
     let database = database_with_ledger();
@@ -105,7 +105,7 @@ fn sessions_that_read_what_is_not_committed_ask_under_the_lock() {
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
     let look = |conn: &mut MysqlConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
     look(&mut conn);
-    assert_eq!(counted(&mut conn, look), 5);
+    assert_eq!(counted(&mut conn, look), 7);
 }
 
 /// Whether it still runs, only the lock can tell.
@@ -117,7 +117,7 @@ fn after_a_run_that_never_ended_the_job_is_asked_for_under_the_lock() {
     let mut conn = database.connect();
     let look = |conn: &mut MysqlConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
     look(&mut conn);
-    assert_eq!(counted(&mut conn, look), 5);
+    assert_eq!(counted(&mut conn, look), 7);
     assert_eq!(database.status(&job).state, JobState::Abandoned);
 }
 

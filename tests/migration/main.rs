@@ -9,6 +9,7 @@ mod sessions;
 mod sets;
 mod stage;
 mod startup;
+mod tenants;
 mod upgrade;
 
 use libtest_mimic::Arguments;
@@ -25,6 +26,7 @@ fn main() {
         sets::trials(),
         sessions::trials(),
         startup::trials(),
+        tenants::trials(),
         upgrade::trials(),
     ];
     libtest_mimic::run(&Arguments::from_args(), trials.into_iter().flatten().collect()).exit();

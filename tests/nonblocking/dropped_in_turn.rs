@@ -10,7 +10,7 @@ use diesel_named_lock::{
         pool::{ConnectionPool, NamedLockPool},
     },
 };
-use testkit::world::{SOON, assert_free_soon, fresh};
+use testkit::world::{SOON, fresh, get_lock, release_lock};
 
 use crate::world::{begin, number};
 
@@ -45,7 +45,7 @@ async fn drop_at_each<P: ConnectionPool>(pool: &P, name: &str, section: impl Asy
     /// Each drops one section at least.
     const MOST_ROUNDS: u32 = 2 * AWAITS;
 
-    let mut dropped = 0;
+    let (mut dropped, mut other) = (0, testkit::world::connect());
     for count in 0..AWAITS * MOST_ROUNDS {
         if count >= AWAITS * ROUNDS && dropped > AWAITS {
             break;
@@ -57,7 +57,12 @@ async fn drop_at_each<P: ConnectionPool>(pool: &P, name: &str, section: impl Asy
             assert_eq!(number(&mut conn, &format!("SELECT {answer} AS number")).await, answer, "dropped at {wait}");
         }
         dropped += u32::from(section(wait).await.is_none());
-        assert_free_soon(name);
+        // A pool finishes the acquire of a dropped task, so a lock that was free may be held once more, for a moment.
+        assert_eq!(
+            (get_lock(&mut other, name, 20), release_lock(&mut other, name)),
+            (Some(1), Some(1)),
+            "dropped at {wait}"
+        );
     }
     assert!(dropped > AWAITS, "dropped {dropped} times");
 }

@@ -350,11 +350,11 @@ async fn round_trips(conn: &mut AsyncMysqlConnection) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_takes_eleven_round_trips_and_one_that_is_not_due_three() {
+async fn a_run_takes_fifteen_round_trips_and_one_that_is_not_due_four() {
     let database = database_with_ledger();
     let mut conn = connect_to(&database.tcp_url()).await;
     let job = SingletonJob::new(fresh("cost")).expect("a valid name");
-    for (key, outcome, round_trips_of_run) in [(1, RAN, None), (2, RAN, Some(11)), (2, NEVER_AGAIN, Some(3))] {
+    for (key, outcome, round_trips_of_run) in [(1, RAN, None), (2, RAN, Some(15)), (2, NEVER_AGAIN, Some(4))] {
         let (first, second) = (round_trips(&mut conn).await, round_trips(&mut conn).await);
         assert_eq!(run(&job.clone().once_for(key), &mut conn).await.unwrap(), outcome);
         let counted = round_trips(&mut conn).await - second - (second - first);

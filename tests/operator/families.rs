@@ -127,10 +127,10 @@ fn a_waiting_exclusive_section_is_first_in_line_with_what_it_has_so_far() {
     assert_eq!((first_in_line(&family), waiters(&family)), (Some(writer), vec![reader]));
 
     drop(one_guard);
-    let has_some = |first: &FamilyHolder| !first.numbers.is_empty();
+    let has_some = |first: &FamilyHolder| first.numbers.contains(&1);
     let family = wait_for_family(&mut conn, &name, |family| family.first_in_line.as_ref().is_some_and(has_some));
     assert_eq!(ids_and_numbers(&family.holders), [(two, &[2][..])]);
-    assert_eq!(family.first_in_line.as_ref().map(|first| &*first.numbers), Some(&[1][..]));
+    assert_eq!(family.first_in_line.as_ref().map(|first| &*first.numbers), Some(&[1, 64][..]));
     assert_eq!((first_in_line(&family), waiters(&family)), (Some(writer), vec![reader]));
     drop(two_guard);
     writer_thread.join().unwrap().unwrap();

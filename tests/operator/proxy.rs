@@ -1,4 +1,4 @@
-//! A proxy that serves a client by two sessions of the server, in turn. (So what was prepared can't be executed later.)
+//! Proxies that serve a client by two sessions. They execute only the statement that was prepared last, so its cache must be off.
 
 use std::{
     io::{self, Read, Write},
@@ -6,10 +6,19 @@ use std::{
     thread,
 };
 
-use diesel::prelude::*;
-use diesel_named_lock::operator::{Severity, Topic, server_report};
-
-use testkit::world::*;
+use diesel::{
+    connection::{CacheSize, SimpleConnection},
+    prelude::*,
+};
+use diesel_named_lock::{
+    NamedLockExt, fence,
+    operator::{Severity, Topic, server_report},
+};
+use test_server::Server;
+use testkit::{
+    clusters::{connect_to, replicas::primary_and_replicas},
+    world::*,
+};
 
 use crate::report::assert_found;
 
@@ -19,14 +28,15 @@ const COM_STMT_PREPARE: u8 = 0x16;
 /// What a server's packet begins with when the client is in.
 const OK: u8 = 0x00;
 
-/// The URL of such a proxy. It takes one client, and ends with it.
-fn multiplexer() -> String {
-    let upstream = url::Url::parse(server().tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0];
+/// Connects through such a proxy, which ends with its client. `route` says whether a statement goes to the second session.
+fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> MysqlConnection {
+    let [first, second] =
+        servers.map(|server| url::Url::parse(server.tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0]);
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         let mut client = listener.accept()?.0;
-        let mut sessions = [TcpStream::connect(upstream)?, TcpStream::connect(upstream)?];
+        let mut sessions = [TcpStream::connect(first)?, TcpStream::connect(second)?];
         log_in(&mut client, &mut sessions)?;
         for session in &sessions {
             let (mut from, mut to) = (session.try_clone()?, client.try_clone()?);
@@ -36,14 +46,19 @@ fn multiplexer() -> String {
         loop {
             // Only the session that was asked answers, so both may speak to the client.
             let packet = read_packet(&mut client)?;
-            turn += usize::from([COM_QUERY, COM_STMT_PREPARE].contains(&packet[HEADER]));
-            sessions[turn % 2].write_all(&packet)?;
+            if [COM_QUERY, COM_STMT_PREPARE].contains(&packet[HEADER]) {
+                turn = usize::from(route(String::from_utf8_lossy(&packet[HEADER + 1..]).trim()));
+            }
+            sessions[turn].write_all(&packet)?;
         }
         #[allow(unreachable_code, reason = "it tells the type")]
         io::Result::Ok(())
     });
     // What is encrypted can't be handed out.
-    format!("mysql://root@127.0.0.1:{port}/test?ssl_mode=disabled")
+    let mut conn =
+        MysqlConnection::establish(&format!("mysql://root@127.0.0.1:{port}/test?ssl_mode=disabled")).unwrap();
+    conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+    conn
 }
 
 /// What the client says to the first session goes to the second as well: without a password, it is the same.
@@ -76,7 +91,35 @@ fn read_packet(from: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 #[test]
 fn a_proxy_that_hands_out_sessions_by_the_statement_is_a_danger() {
-    let mut conn = MysqlConnection::establish(&multiplexer()).unwrap();
+    let mut turns = [true, false].into_iter().cycle();
+    let mut conn = connect_through([server(); 2], move |_| turns.next().unwrap());
     let report = server_report(&mut conn).unwrap();
     assert_found(&report, Topic::Proxy, Severity::Danger, "several sessions");
+}
+
+mod clusters {
+    use super::*;
+
+    fn is_read(sql: &str) -> bool {
+        sql.starts_with("SELECT") && !sql.contains("FOR UPDATE")
+    }
+
+    fn is_read_without_lock(sql: &str) -> bool {
+        is_read(sql) && !sql.contains("GET_LOCK") && !sql.contains("RELEASE_LOCK")
+    }
+
+    #[test]
+    fn a_proxy_that_splits_reads_from_writes_is_a_danger_and_gives_no_token() {
+        let servers = primary_and_replicas::<2>();
+        let table = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
+        connect_to(&servers[0]).batch_execute(table).unwrap();
+        for route in [is_read, is_read_without_lock] {
+            let (mut conn, name) = (connect_through(servers.each_ref(), route), fresh("split"));
+            // What an earlier statement has left in the replica's session must not pass for a token.
+            number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
+            let error = conn.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap_err();
+            assert!(error.to_string().contains("proxy"), "{error}");
+            assert_found(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
+        }
+    }
 }

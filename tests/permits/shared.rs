@@ -143,7 +143,7 @@ fn a_log_line_names_ten_locks_and_counts_the_others() {
     let entries = testkit::logged::logged(|| {
         lock(&name).exclusive().run(&mut connect(), |_| Outcome::Ok(())).unwrap();
     });
-    let acquired = format!("acquired named lock `{name}:shared#wait`, `{name}:shared#1`, ");
-    let is_short = |text: &str| text.starts_with(&acquired) && text.contains("#9`, and 55 more on connection ");
+    let acquired = format!("acquired named lock `{name}:shared#wait`, `{name}:shared#64`, `{name}:shared#1`, ");
+    let is_short = |text: &str| text.starts_with(&acquired) && text.contains("#8`, and 55 more on connection ");
     assert!(entries.iter().any(|entry| is_short(&entry.text)), "{entries:?}");
 }

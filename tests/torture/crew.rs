@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     WORKER, control,
-    history::{Closed, GivenUp, Gone, Killed, Report},
+    history::{Closed, GivenUp, Gone, Killed, Outcome, Report},
     message::{Message, word},
     violation::{Kind, Violation},
     worker::{HANGS, Orders},
@@ -33,6 +33,8 @@ pub struct Crew {
     pub reports: Vec<Report>,
     /// How many of the sections came to run.
     pub ran: usize,
+    /// When a section of each process last succeeded.
+    pub succeeded: Vec<Instant>,
     pub hand_offs: usize,
     pub violations: Vec<Violation>,
     /// Which process, in which life, has opened which session.
@@ -58,6 +60,7 @@ impl Crew {
         let workers = orders.into_iter().map(|orders| Worker::start(orders, &outbox)).collect::<Result<Vec<_>, _>>()?;
         let idle = vec![None; workers.len()];
         Ok(Self {
+            succeeded: vec![Instant::now(); workers.len()],
             workers,
             inbox,
             outbox,
@@ -92,6 +95,9 @@ impl Crew {
         match message {
             Message::Section(report) => {
                 self.ran += usize::from(report.outcome.ran());
+                if report.outcome == Outcome::Ok {
+                    self.succeeded[usize::from(process)] = Instant::now();
+                }
                 self.reports.push(report);
             }
             Message::Opened(connection) => drop(self.sessions.insert(connection, (process, life))),

@@ -87,6 +87,7 @@ fn main() -> ExitCode {
     let mut trials = vec![
         Trial::test("torture", move || torture(seed, long)),
         Trial::test("checker_finds_nothing_wrong_where_nothing_is", move || finds_nothing(seed)),
+        Trial::test("checker_finds_a_stalled_process_and_too_many_sessions", move || finds_unavailability(seed)),
         wrong("checker_finds_a_skipped_release", Locking::ReleaseSkipped, Kind::Leak),
         wrong("checker_finds_a_release_before_the_commit", Locking::ReleasedBeforeCommit, Kind::LostUpdate),
         wrong("checker_finds_errors_taken_for_not_held", Locking::ErrorsTakenForNotHeld, Kind::Leak),
@@ -126,6 +127,18 @@ fn finds_nothing(seed: u64) -> Result<(), Failed> {
         0 => Ok(()),
         count => Err(format!("{count} violations where there can be none, with `--seed {seed}`").into()),
     }
+}
+
+/// Runs with limits that nothing can keep.
+fn finds_unavailability(seed: u64) -> Result<(), Failed> {
+    let usual = Settings { sections: 1_000, ..quick(Locking::Ours, seed) };
+    for (settings, kind) in [
+        (Settings { recovery: Duration::ZERO, ..usual.clone() }, Kind::NoRecovery),
+        (Settings { sessions: 2, ..usual }, Kind::TooManySessions),
+    ] {
+        assert!(run(server(), &settings).map_err(|error| error.to_string())?.has(kind), "{kind:?}");
+    }
+    Ok(())
 }
 
 /// Runs the same workload with a locking that is wrong.
@@ -179,6 +192,9 @@ fn common(locking: Locking, seed: u64) -> Settings {
         checkpoint: 100,
         hasty: false,
         leak: Duration::from_secs(30),
+        recovery: Duration::from_secs(120),
+        // Three pools of three. The rest are the leader's and the observers', and those of a process that was just killed.
+        sessions: 3 * 3 + 8,
         limit: Duration::from_secs(10 * 60),
     }
 }

@@ -49,6 +49,10 @@ pub struct Settings {
     pub hasty: bool,
     /// A lock that is held for so long while no section runs, has leaked.
     pub leak: Duration,
+    /// A section of each process succeeds at least this often.
+    pub recovery: Duration,
+    /// The server has at most this many sessions for each process.
+    pub sessions: usize,
     /// Well before that it has come to an end, also on a busy machine.
     pub limit: Duration,
 }
@@ -128,6 +132,7 @@ fn torment(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> R
             tormentor.strike(planned, crew)?;
         }
         crew.listen();
+        check_availability(settings, tormentor, crew)?;
         if count % settings.checkpoint == 0 && crew.violations.is_empty() && checkpoint(settings, tormentor, crew)? {
             crew.go_on();
         }
@@ -142,6 +147,19 @@ fn torment(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> R
             let what = format!("after {:?}, only {} sections came to run", settings.limit, crew.ran);
             crew.violations.push(Violation::new(Kind::NeverWoken, what));
         }
+    }
+    Ok(())
+}
+
+fn check_availability(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> QueryResult<()> {
+    if let Some(process) = crew.succeeded.iter().position(|last| last.elapsed() > settings.recovery) {
+        let what = format!("no section of process {process} has succeeded for {:?}", settings.recovery);
+        crew.violations.push(Violation::new(Kind::NoRecovery, what));
+    }
+    let (sessions, limit) =
+        (tormentor.sessions(Aim::Any, 0)?.len(), settings.sessions * usize::from(settings.processes));
+    if sessions > limit {
+        crew.violations.push(Violation::new(Kind::TooManySessions, format!("{sessions} sessions, more than {limit}")));
     }
     Ok(())
 }

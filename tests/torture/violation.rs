@@ -22,6 +22,10 @@ pub enum Kind {
     Unprovoked,
     /// A session was killed or closed although nothing but `KILL QUERY` had struck it.
     HealthyKilled,
+    /// No section of a process succeeded for too long, although every fault is brief.
+    NoRecovery,
+    /// The server had more sessions than the pools allow for.
+    TooManySessions,
     /// Something else that no section may do: panic by itself, say.
     Impossible,
 }

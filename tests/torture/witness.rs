@@ -28,6 +28,9 @@ const TOLD: usize = 8;
 /// Before the error of one that failed.
 const FAILED: &str = " FAILED: ";
 
+/// In the statements that close an async connection.
+const CLOSE: &str = ":close_connection";
+
 /// So many characters of each: those about an exclusive lock have many names.
 const LENGTH: usize = 2_000;
 
@@ -101,6 +104,14 @@ impl Witness {
         self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !is_answered(sent))
     }
 
+    /// Whether a statement is in flight, or is about to be repeated: after a failure, or after a look for a free slot.
+    fn is_acquiring(&self) -> bool {
+        let last = self.sent.back().filter(|sent| !sent.text.contains(CLOSE));
+        last.is_some_and(|sent| {
+            !sent.is_finished || sent.text.contains(FAILED) || sent.text.contains(" OR IS_USED_LOCK(")
+        })
+    }
+
     /// Whether an acquire had no clear answer, and the lock is held: nobody can tell whether an outer section acquired it.
     ///
     /// If the first statement for a permit had a clear answer, it is known what was held before, so the later ones leave no doubt.
@@ -160,8 +171,16 @@ impl Drop for Witness {
 impl Instrumentation for Witness {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         match event {
+            // The probe of the statement cache follows any failure, and says nothing about it.
+            InstrumentationEvent::StartQuery { query, .. } | InstrumentationEvent::FinishQuery { query, .. }
+                if query.to_string().contains("@diesel_named_lock_probe") => {}
             InstrumentationEvent::StartQuery { query, .. } => {
                 let text = query.to_string();
+                if text.contains(CLOSE) && self.is_acquiring() && !give_up(self.connection) {
+                    // A pool continued the acquire of a dropped task, and nobody else wanted the lock.
+                    self.killed = true;
+                    Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
+                }
                 if text.starts_with("KILL IF(GET_LOCK(") && !give_up(self.connection) && !self.killed {
                     self.tell();
                 }

@@ -1,6 +1,9 @@
 //! The end of a section: a release, or a hand-off to the next thread.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::Instant,
+};
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
@@ -11,7 +14,7 @@ use super::{
 };
 use crate::{
     blocking::section::{Begun, was_held},
-    driver::status::NamedLockConnection,
+    driver::{ANSWER_LIMIT, status::NamedLockConnection},
     name::LockName,
     owned::Owned,
     queue::{
@@ -71,6 +74,7 @@ where
         value: T,
         is_trusted: bool,
     ) -> Section<T> {
+        self.expect_end();
         let hand_offs = &options.hand_offs;
         let (section, handed_off) = if !self.can_hand_off(hand_offs) {
             (self.release(value), None)
@@ -85,6 +89,12 @@ where
         };
         hand_offs.report_end(names, &section, handed_off);
         section
+    }
+
+    /// If the release hangs on a dead connection, the next thread gets the turn.
+    fn expect_end(&self) {
+        let expiry = Some(Instant::now() + ANSWER_LIMIT);
+        self.turn.iter().chain(&self.other_turns).for_each(|turn| turn.expire_at(expiry));
     }
 
     fn can_hand_off(&mut self, hand_offs: &HandOffs) -> bool {
@@ -127,6 +137,7 @@ where
 
     /// Ends the section after a panic of the closure. Nothing panics here again.
     pub(super) fn end_after_panic(self) {
+        self.expect_end();
         let Self { begun, turn, other_turns, proofs, .. } = self;
         proofs.iter().for_each(Proofs::expect_release);
         let (conn, was_held) = begun.end_after_panic();

@@ -1,6 +1,6 @@
 //! The start of a section: queue, checkout, server.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 use scopeguard::ScopeGuard;
@@ -24,6 +24,9 @@ use crate::{
     },
     section::{acquire::Request, outcome::Section},
 };
+
+/// A thread that is this long overdue probably hangs on a dead connection, and loses its turn.
+const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 /// A section that waits for its lock, with the time that it has spent so far.
 pub(super) struct PooledSection<'a, M: ManageConnection> {
@@ -82,7 +85,7 @@ where
             Some(Held { conn, hold, chain, proofs }) => {
                 (section::resume(Owned(conn), hold, self.spent.in_queue), chain, proofs)
             }
-            None => (self.begin()?, Chain::new(), None),
+            None => (self.begin(turn.iter().chain(&other_turns))?, Chain::new(), None),
         };
         turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(begun.session().get()));
         // Permits are acquired in turn, and held beside each other.
@@ -100,34 +103,50 @@ where
         })
     }
 
+    fn checkout_limit(&self) -> Duration {
+        let (usual, deadline) = (self.options.pool.connection_timeout(), self.request.deadline);
+        // A section that does not wait for the lock still needs a connection.
+        if deadline.waits() { deadline.at_most(usual) } else { usual }
+    }
+
     fn check_out(&mut self) -> Result<PooledConnection<M>, NamedLockError> {
         let (pool, deadline) = (&self.options.pool, self.request.deadline);
-        let usual = pool.connection_timeout();
-        // A section that does not wait for the lock still needs a connection.
-        let limit = if deadline.waits() { deadline.at_most(usual) } else { usual };
-        let asked = Instant::now();
-        let conn = pool.get_timeout(limit);
+        let (limit, asked) = (self.checkout_limit(), Instant::now());
+        let conn = match pool.get_timeout(limit) {
+            // r2d2's limit does not cover its test of a connection, which hangs on a dead one.
+            Ok(_) if asked.elapsed().saturating_sub(limit) > OVERDUE_AFTER => {
+                Err("the pool's test of a connection took too long".into())
+            }
+            conn => conn.map_err(Box::from),
+        };
         self.spent.in_checkout += asked.elapsed();
         conn.map_err(|source| NamedLockError::NoConnection {
             name: self.lock.names()[0].clone(),
             waited: deadline.elapsed(),
             in_queue: self.spent.in_queue,
-            source: Box::new(source),
+            source,
         })
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was restarted.
-    fn begin(&mut self) -> Result<BegunPooled<M>, NamedLockError> {
+    fn begin<'t>(
+        &mut self,
+        turns: impl Iterator<Item = &'t Turn<M>> + Clone,
+    ) -> Result<BegunPooled<M>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.options.pool.max_size();
+        let expect_within = |time: Duration| {
+            let expiry = Instant::now().checked_add(time.saturating_add(OVERDUE_AFTER));
+            turns.clone().for_each(|turn| turn.expire_at(expiry));
+        };
         loop {
+            expect_within(self.checkout_limit());
             let conn = Owned(self.check_out()?);
+            expect_within(deadline.at_most(Duration::MAX));
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             match section::begin(conn, self.lock.locks().clone(), request) {
                 Ok(begun) => return Ok(begun),
-                Err((_, NamedLockError::Broken { .. }))
-                    if others > 0 && !(deadline.waits() && deadline.has_passed()) =>
-                {
+                Err((_, NamedLockError::Broken { .. })) if others > 0 && !deadline.has_expired() => {
                     others -= 1;
                 }
                 Err((mut conn, error)) => return Err(self.spent.add_to(section::with_holder(error, &mut *conn))),

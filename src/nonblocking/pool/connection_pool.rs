@@ -48,8 +48,24 @@ where
 {
     type Connection = deadpool::managed::Object<M>;
 
+    /// By default, deadpool tests a dead connection for ever.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
-        Ok(self.get().await?)
+        use crate::driver::ANSWER_LIMIT;
+
+        let mut timeouts = self.timeouts();
+        if timeouts.wait.filter(|wait| !wait.is_zero()).or(timeouts.create).or(timeouts.recycle).is_some() {
+            timeouts.recycle.get_or_insert(ANSWER_LIMIT);
+            return Ok(self.timeout_get(&timeouts).await?);
+        }
+        // A pool without timeouts may lack the runtime for them. Cancelling its test drops the connection, too.
+        let mut limit = ANSWER_LIMIT;
+        loop {
+            // Without an idle connection to test, the pool may be full or the server slow, and the checkout must get through in the end.
+            limit = if self.status().available > 0 { ANSWER_LIMIT } else { 2 * limit };
+            if let Ok(conn) = tokio::time::timeout(limit, self.get()).await {
+                return Ok(conn?);
+            }
+        }
     }
 
     fn size(&self) -> usize {

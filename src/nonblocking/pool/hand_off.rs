@@ -52,6 +52,11 @@ impl<P: ConnectionPool> Entered<P> {
         section
     }
 
+    /// Hands off or releases a lock that was just granted to a caller who has gone.
+    pub(super) async fn pass_on(self) {
+        let _ = if self.hands_off { self.hand_off(()).await.0 } else { self.end(()).await };
+    }
+
     /// Ends the section after a panic of the closure, whose raw SQL may have left a transaction in the session.
     pub(super) async fn end_after_panic(self) {
         let close = |mut conn| {

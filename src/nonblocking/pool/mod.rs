@@ -1,5 +1,6 @@
 //! Tasks that wait for a lock without a connection each.
 
+mod acquire;
 mod builder;
 mod connection_pool;
 mod guard;
@@ -52,7 +53,8 @@ use crate::{
 ///
 /// # If a future is dropped
 ///
-/// A waiting task leaves the queue. The session of a running section is killed, by a second connection of the pool if its statement still runs.
+/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its connection.
+/// The session of a running section is killed, by a second connection of the pool if its statement still runs.
 /// Then it is the next task's turn. See [Cancellation](super#cancellation).
 ///
 /// # What it does not promise

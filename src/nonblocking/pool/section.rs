@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     NamedLockPool, Shared,
+    acquire::{Turns, acquire},
     connection_pool::ConnectionPool,
     hand_off::{Baton, Entered, Turn},
     rescue::Rescue,
@@ -20,12 +21,7 @@ use crate::{
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
-    nonblocking::{
-        section::{self, Begun},
-        transaction::transaction,
-        work::AsyncWork,
-        work::caught,
-    },
+    nonblocking::{section::Begun, transaction::transaction, work::AsyncWork, work::caught},
     owned::Owned,
     queue::{
         hand_offs::{Chain, HandOffs, Waited, timed_out_in_queue},
@@ -95,10 +91,12 @@ impl<P: ConnectionPool> PooledSection<P> {
             other_turns.push(self.wait_for_turn(index, false).await?.0);
         }
         self.spent.in_queue = self.request.deadline.elapsed();
+        let mut turns = (turn, other_turns);
         let (begun, chain) = match baton {
             Some(Baton { armed, chain }) => (Begun::resume(armed, self.spent.in_queue), chain),
-            None => (self.begin().await?, Chain::new()),
+            None => (self.begin(&mut turns).await?, Chain::new()),
         };
+        let (turn, other_turns) = turns;
         turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(begun.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
@@ -114,7 +112,7 @@ impl<P: ConnectionPool> PooledSection<P> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_baton).await;
         // Without the lock, a turn that comes when the time is up is of no use.
-        let turn = turn.filter(|(_, baton)| baton.is_some() || !(deadline.waits() && deadline.has_passed()));
+        let turn = turn.filter(|(_, baton)| baton.is_some() || !deadline.has_expired());
         turn.ok_or_else(|| timed_out_in_queue(name, deadline, self.shared.queue.holder(name)))
     }
 
@@ -137,17 +135,17 @@ impl<P: ConnectionPool> PooledSection<P> {
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
     /// restarted.
-    async fn begin(&mut self) -> Result<Begun<Owned<P::Connection>>, NamedLockError> {
+    async fn begin(&mut self, turns: &mut Turns<P>) -> Result<Begun<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.shared.pool.size();
         loop {
-            let conn = Owned(self.check_out().await?);
+            let conn = self.check_out().await?;
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
-            let not_begun = match section::begin(conn, self.lock.locks().clone(), request).await {
+            let not_begun = match acquire(&self.shared, conn, &self.lock, request, turns).await {
                 Ok(begun) => return Ok(begun),
                 Err(not_begun) => not_begun,
             };
-            if not_begun.is_broken() && others > 0 && !(deadline.waits() && deadline.has_passed()) {
+            if not_begun.is_broken() && others > 0 && !deadline.has_expired() {
                 others -= 1;
                 drop(not_begun.into_parts());
             } else {

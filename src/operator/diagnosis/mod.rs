@@ -343,6 +343,14 @@ fn statement_limits(facts: &Facts) -> Vec<Finding> {
 
 fn proxy(facts: &Facts) -> Vec<Finding> {
     let of = |severity, meaning, advice| vec![finding(Topic::Proxy, severity, meaning, advice)];
+    if facts.servers.windows(2).any(|pair| pair[0] != pair[1]) {
+        return of(
+            Severity::Danger,
+            "One connection uses several servers: a proxy in between splits reads from writes. The lock may be acquired on one \
+             server while the closure writes on another.",
+            "Use an account or a port for which the proxy sends everything to the primary.",
+        );
+    }
     if facts.connection_ids.windows(2).any(|pair| pair[0] != pair[1]) {
         return of(
             Severity::Danger,

@@ -13,6 +13,7 @@ fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
         sources: Ok(Vec::new()),
         members: Ok(Vec::new()),
         connection_ids: vec![7; 3],
+        servers: Vec::new(),
         by_router: false,
         has_outdated_fences: false,
     }
@@ -130,6 +131,6 @@ fn a_group_of_others_is_none_of_its_business() {
 fn the_worst_comes_first() {
     let report = report(facts("5.6.51", &[("WAIT_TIMEOUT", "60"), ("MAX_STATEMENT_TIME", "1.5")]));
     let severities: Vec<Severity> = report.findings.iter().map(|finding| finding.severity).collect();
-    assert_eq!(severities, [Severity::Danger, Severity::Warning, Severity::Warning, Severity::Info]);
+    assert_eq!(severities, [Severity::Danger, Severity::Warning, Severity::Warning, Severity::Warning, Severity::Info]);
     assert!(report.to_string().contains("1.5s"), "{report}");
 }

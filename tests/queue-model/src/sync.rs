@@ -21,6 +21,10 @@ pub(crate) enum Deadline {
     WakesForNothing,
 }
 
+pub(crate) fn has_passed(deadline: Deadline) -> bool {
+    matches!(deadline, Deadline::Passes)
+}
+
 pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
 impl<T> Mutex<T> {

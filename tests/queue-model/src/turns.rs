@@ -158,3 +158,18 @@ fn waiters_are_counted_and_the_owner_of_the_turn_is_not() {
     let (of_one_key, in_all): (BTreeSet<_>, BTreeSet<_>) = counts.into_iter().unzip();
     assert_eq!((of_one_key, in_all), (BTreeSet::from([0, 1, 2]), BTreeSet::from([0, 1, 2, 3])));
 }
+
+#[test]
+fn an_expired_turn_goes_to_the_next_thread_and_its_late_owner_ends_no_other_turn() {
+    let kept = explore(|world| {
+        let (turn, _) = world.queue.enter(&0, Never, false).unwrap();
+        let threads = [(); 2].map(|()| world.spawn(|world| world.lone_section(0, WakesForNothing)));
+        turn.expire_at(Passes);
+        turn.set_holder(7);
+        let is_kept = world.queue.holder(&0) == Some(7);
+        drop(turn);
+        assert!(join(threads).iter().all(|came| *came == Came::Turn));
+        is_kept
+    });
+    assert_eq!(kept, BTreeSet::from([false, true]));
+}

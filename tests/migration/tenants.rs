@@ -1,0 +1,73 @@
+//! One connection that serves several databases by `USE`. A prepared statement stays in the database that it was prepared in.
+
+use diesel::{
+    connection::{CacheSize, SimpleConnection},
+    dsl::count_star,
+    prelude::*,
+};
+use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_named_lock::{
+    NamedLockError, NamedLockExt,
+    fence::{self, FenceError},
+    job::{JobError, JobOutcome, SingletonJob, read_ledger},
+    migration::{MIGRATIONS, MigrationExt},
+};
+use testkit::{striking::Striking, world::*};
+
+use crate::stage::*;
+
+testkit::trials![
+    migrations_jobs_and_tokens_are_those_of_the_current_database,
+    the_statement_cache_stays_on_or_off_after_a_failed_statement,
+];
+
+fn migrations_jobs_and_tokens_are_those_of_the_current_database() {
+    serve_three_tenants(&mut connect());
+    serve_three_tenants(&mut AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(server().tcp_url()).unwrap());
+}
+
+fn serve_three_tenants(conn: &mut impl MigrationExt) {
+    let (tenants, name) = ([(); 3].map(|()| database()), fresh("tenants"));
+    for round in 1..=2 {
+        for tenant in &tenants {
+            conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
+            conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+            assert_eq!(applied(tenant).len(), 3);
+            assert_eq!(read_ledger(conn).unwrap().is_empty(), round == 1);
+            let job = SingletonJob::new(&name).unwrap().once_for(round);
+            assert_eq!(job.run(conn, |_| Ok::<_, JobError>(())).unwrap(), JobOutcome::Ran(()));
+            let token = conn.with_named_lock(&name, SOON, |conn| {
+                let token = fence::next_token(conn, &name)?;
+                conn.transaction(|conn| fence::check(conn, &name, token))?;
+                Ok::<_, FenceError>(token.get())
+            });
+            assert_eq!(token.unwrap(), round);
+            let checks = "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences";
+            assert_eq!(number(&mut tenant.connect(), checks), Some(round as i64));
+        }
+    }
+}
+
+diesel::table! { goods { id -> Integer } }
+
+fn the_statement_cache_stays_on_or_off_after_a_failed_statement() {
+    let tenants = [database(), database()];
+    tenants[0].connect().batch_execute("CREATE TABLE goods (id INT)").unwrap();
+    tenants[1].connect().batch_execute("CREATE TABLE goods AS SELECT 1 AS id").unwrap();
+    // With the cache on, the application's query stays in the first database.
+    for (size, expected) in [(CacheSize::Disabled, [0, 1]), (CacheSize::Unbounded, [0, 0])] {
+        for statement in ["GET_LOCK(", "RELEASE_LOCK("] {
+            let proxy = Striking::to(&tenants[0].tcp_url());
+            let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+            conn.set_prepared_statement_cache_size(size);
+            proxy.strike(1, statement);
+            let _ = conn.with_named_lock(fresh("cache"), SOON, |_| Ok::<_, NamedLockError>(()));
+            assert_eq!(proxy.struck(), 1);
+            let counts = tenants.each_ref().map(|tenant| {
+                conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
+                goods::table.select(count_star()).get_result::<i64>(&mut conn).unwrap()
+            });
+            assert_eq!(counts, expected, "{size:?}, {statement}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! A failover that leaves the open connections unanswered, while new ones work.
+
+use std::time::{Duration, Instant};
+
+use diesel::{Connection, MysqlConnection};
+use diesel_named_lock::{
+    NamedLockError,
+    job::JobError,
+    leadership::LeaderElection,
+    nonblocking::{self, NamedLock, job::SingletonJob, pool::ConnectionPool},
+    pool::NamedLockPool,
+};
+use testkit::{proxy::Proxy, world::*};
+use tokio::time::{self, timeout};
+
+use crate::fixture::*;
+
+/// Runs `call` on a connection that has stopped answering. Tokio's clock is paused, so the time is exact on any machine.
+async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut diesel_async::AsyncMysqlConnection) -> Outcome) {
+    for is_warm in [false, true] {
+        let proxy = Proxy::to(server());
+        let mut conn = establish(proxy.url()).await.unwrap();
+        if is_warm {
+            call(&mut conn).await.unwrap();
+        }
+        proxy.silence();
+        time::pause();
+        let outcome = timeout(seconds * SECOND + SECOND / 2, call(&mut conn)).await;
+        time::resume();
+        assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "warm: {is_warm}, {outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_async_call_ends_eleven_seconds_after_its_timeout() {
+    let lock = NamedLock::new(fresh("unanswered")).unwrap().timeout(2 * SECOND);
+    let permit = nonblocking::permits::Permits::new(fresh("unanswered"), 2).unwrap().permit();
+    let several = NamedLock::all_of([fresh("a"), fresh("b")]).unwrap();
+    for (lock, wait) in [
+        (lock.clone(), 2),
+        (lock.clone().timeout(Duration::from_millis(1500)), 2),
+        (lock.clone().no_wait(), 0),
+        (lock.clone().reentrant(), 2),
+        (lock.clone().idle_limit(60 * SECOND), 2),
+        (lock.wait_forever(), 30),
+        (permit.timeout(2 * SECOND), 2),
+        (several.timeout(2 * SECOND), 2),
+    ] {
+        assert_broken_within(wait + 11, async |conn| lock.run(conn, async |_| Ok(())).await).await;
+    }
+}
+
+#[tokio::test]
+async fn an_async_job_ends_after_eleven_seconds() {
+    let job = SingletonJob::new(fresh("unanswered")).unwrap().at_most_every(SECOND);
+    assert_broken_within(11, async |conn| match job.run(conn, async |_| Ok(())).await {
+        Err(JobError::Lock(error)) => Err(error),
+        _ => Ok(()),
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_endless_async_wait_outlasts_its_check_of_the_connection() {
+    let name = fresh("endless");
+    let (elsewhere, mut conn) = (hold_elsewhere(&name), establish(server().tcp_url()).await.unwrap());
+    let lock = NamedLock::new(&name).unwrap().wait_forever();
+    let mut section = std::pin::pin!(lock.run(&mut conn, async |_| Outcome::Ok(())));
+    timeout(42 * SECOND, &mut section).await.expect_err("the lock is held elsewhere");
+    drop(elsewhere);
+    section.await.unwrap();
+}
+
+/// The first task hangs in its wait, or in the pool's test of its connection.
+async fn serves_the_next_task<P: ConnectionPool>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
+    let (proxy, name, database) = (Proxy::to(server()), fresh("hung"), testkit::database::database());
+    let locks =
+        nonblocking::pool::NamedLockPool::new(pool_of(&proxy.url().replace("/test", &format!("/{}", database.name))));
+    let (lock, mut observer) = (NamedLock::new(&name).unwrap(), connect());
+    let request = |wait| {
+        let (locks, lock) = (locks.clone(), lock.clone().timeout(wait));
+        tokio::spawn(async move { locks.run(&lock, async |_| Outcome::Ok(())).await })
+    };
+    request(SOON).await.unwrap().unwrap();
+    let elsewhere = hold_elsewhere(&name);
+    let first = request(if hangs_in_checkout { Duration::ZERO } else { 10 * SECOND });
+    if !hangs_in_checkout {
+        until(PATIENCE, "the first to wait", || sessions(&mut observer, &database, "STATE = 'User lock'") == 1).await;
+    }
+    proxy.silence();
+    // The old server would keep no lock that the new one knows.
+    let query = format!("SELECT ID AS number FROM {} WHERE DB = '{}'", process_list(), database.name);
+    kill(number(&mut observer, &query).unwrap() as u64);
+    drop(elsewhere);
+    request(stated(30)).await.unwrap().unwrap();
+    let _ = timeout(SOON, first).await.expect("the first has ended");
+}
+
+#[tokio::test]
+async fn an_async_pool_serves_the_next_task_when_the_first_hangs() {
+    let (bb8, deadpool) = (|url: &str| bb8_of(url, 1), |url: &str| deadpool_of(url, 1));
+    tokio::join!(
+        serves_the_next_task(bb8, false),
+        serves_the_next_task(bb8, true),
+        serves_the_next_task(deadpool, false),
+        serves_the_next_task(deadpool, true),
+    );
+}
+
+#[test]
+fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
+    let (proxy, name) = (Proxy::to(server()), fresh("overdue"));
+    let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
+    drop(locks.pool().get().unwrap());
+    proxy.silence();
+    let (hung, lock) = (locks.clone(), name.clone());
+    let first = in_background(move || hung.with_named_lock(lock, 2 * SECOND, |_| Outcome::Ok(())));
+    proxy.until_withheld();
+    let start = Instant::now();
+    locks.with_named_lock(&name, stated(5), |_| Outcome::Ok(())).unwrap();
+    wait_until("the first to be overdue", || start.elapsed() > 4 * SECOND);
+    proxy.resume();
+    let first = first.recv().unwrap();
+    assert!(matches!(first, Err(NamedLockError::NoConnection { .. })), "{first:?}");
+    locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
+}
+
+#[test]
+fn a_thread_whose_release_hangs_loses_its_turn() {
+    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(fresh("release")).unwrap());
+    let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
+    let guard = locks.acquire(&lock).unwrap();
+    proxy.silence();
+    kill(guard.connection_id().get());
+    let first = in_background(move || guard.release());
+    let second = locks.acquire(&lock.timeout(stated(11))).unwrap();
+    proxy.resume();
+    assert!(matches!(first.recv().unwrap(), Err(NamedLockError::Lost { .. })));
+    second.release().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
+    const LIMIT: Duration = Duration::from_secs(5);
+    let (old, names) = (testkit::clusters::start(&[]), [fresh("blocking"), fresh("async")]);
+    let (proxy, mut leader) = (Proxy::to(&old), testkit::clusters::connect_to(&old));
+    names.iter().for_each(|name| assert_eq!(get_lock(&mut leader, name, 0), Some(1)));
+    let (url, async_url) = (proxy.url().to_owned(), proxy.url().to_owned());
+    let election = LeaderElection::new(&names[0], move || MysqlConnection::establish(&url)).unwrap();
+    let blocking = in_background(move || election.idle_limit(LIMIT).campaign(Duration::MAX).map(drop));
+    let election = nonblocking::leadership::LeaderElection::new(&names[1], move || establish(&async_url)).unwrap();
+    let task = tokio::spawn(async move { election.idle_limit(LIMIT).campaign(Duration::MAX).await.map(drop) });
+    let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+    wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
+    proxy.lead_to(server());
+    proxy.silence();
+    timeout(stated(16), task).await.expect("an async leader").unwrap().unwrap();
+    blocking.recv_timeout(stated(0)).expect("a blocking leader").unwrap();
+}

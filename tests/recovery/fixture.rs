@@ -1,0 +1,66 @@
+//! Connections, pools, and time limits.
+
+use std::{sync::mpsc, thread, time::Duration};
+
+use diesel_async::{
+    AsyncConnection, AsyncMysqlConnection,
+    pooled_connection::{AsyncDieselConnectionManager, bb8, deadpool},
+};
+use diesel_named_lock::NamedLockError;
+use testkit::{database::Database, world::*};
+use tokio::time::{sleep, timeout};
+
+pub type Outcome<T = ()> = Result<T, NamedLockError>;
+
+pub const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a stated time, plus what a busy machine may add to it.
+pub fn stated(seconds: u32) -> Duration {
+    seconds * SECOND + SOON
+}
+
+/// Otherwise the driver would bypass a proxy, through the server's socket.
+fn over_tcp(url: &str) -> String {
+    format!("{url}{}prefer_socket=false", if url.contains('?') { '&' } else { '?' })
+}
+
+pub fn establish(url: &str) -> impl Future<Output = diesel::ConnectionResult<AsyncMysqlConnection>> + use<> {
+    let url = over_tcp(url);
+    async move { AsyncMysqlConnection::establish(&url).await }
+}
+
+pub fn bb8_of(url: &str, size: u32) -> bb8::Pool<AsyncMysqlConnection> {
+    bb8::Pool::builder().max_size(size).build_unchecked(AsyncDieselConnectionManager::new(over_tcp(url)))
+}
+
+pub fn deadpool_of(url: &str, size: usize) -> deadpool::Pool<AsyncMysqlConnection> {
+    deadpool::Pool::builder(AsyncDieselConnectionManager::new(over_tcp(url))).max_size(size).build().unwrap()
+}
+
+/// It opens a connection only when it has no idle one.
+pub fn r2d2_of(url: &str, size: u32) -> r2d2::Pool<Manager> {
+    r2d2::Pool::builder().max_size(size).min_idle(Some(0)).build_unchecked(Manager::new(url))
+}
+
+/// Counts the sessions in a database that meet a condition.
+pub fn sessions(observer: &mut diesel::MysqlConnection, database: &Database, condition: &str) -> i64 {
+    let query =
+        format!("SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND {condition}", process_list(), database.name);
+    number(observer, &query).expect("a count")
+}
+
+pub async fn until(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+    let met = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(limit, met).await.unwrap_or_else(|_| panic!("waited {limit:?} for {what}"));
+}
+
+/// Runs a call that may hang on a thread, so that the test can fail without it.
+pub fn in_background<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> mpsc::Receiver<T> {
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(call()));
+    receiver
+}

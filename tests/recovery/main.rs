@@ -1,0 +1,8 @@
+//! After a fault, a service works again by itself, within the times that `docs/guarantees.md` states.
+
+mod cancellation;
+mod demotion;
+mod failover;
+mod fixture;
+mod namespaces;
+mod overload;

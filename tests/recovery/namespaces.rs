@@ -1,0 +1,88 @@
+//! The kernel settings of `docs/deployments.md` bound a blocking call whose server has vanished.
+//!
+//! The test runs itself twice more, in two network namespaces: as the client, and as the server's host, which relays to the server's socket.
+
+use std::{
+    env, fs,
+    io::{self, BufRead, BufReader},
+    net::TcpListener,
+    os::unix::net::UnixStream,
+    process::{Command, Stdio},
+    thread,
+};
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::{NamedLockError, NamedLockExt};
+use testkit::world::*;
+
+use crate::fixture::*;
+
+const SETTINGS: [(&str, &str); 4] =
+    [("tcp_retries2", "5"), ("tcp_keepalive_time", "5"), ("tcp_keepalive_intvl", "2"), ("tcp_keepalive_probes", "3")];
+
+#[test]
+fn kernel_settings_bound_a_blocking_call_whose_server_vanishes() {
+    match env::var("ROLE").as_deref() {
+        Ok("client") => client(),
+        Ok(_) => relay(),
+        Err(_) => {
+            let output = in_new_namespace("client", "-rn").output().expect("unshare");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+}
+
+fn in_new_namespace(role: &str, options: &str) -> Command {
+    let mut command = Command::new("unshare");
+    command.arg(options).arg(env::current_exe().unwrap()).args(["namespaces::", "--nocapture"]);
+    command.env("ROLE", role).env("DATABASE_URL", server().url());
+    command
+}
+
+fn shell(script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
+}
+
+fn client() {
+    SETTINGS.iter().for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/{name}"), value).unwrap());
+    let mut host = in_new_namespace("host", "-n").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    assert!(BufReader::new(host.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("listening")));
+    let on_host = |command: &str| shell(&format!("nsenter -t {} -n ip {command}", host.id()));
+    shell(&format!("ip link add client type veth peer name host netns {}", host.id()));
+    shell("ip address add 192.0.2.1/24 dev client; ip link set client up");
+    on_host("link set host up");
+    on_host("address add 192.0.2.2/24 dev host");
+
+    let (pool, held) = (r2d2_of("mysql://root@192.0.2.2/test?ssl_mode=disabled", 2), fresh("held"));
+    let (_elsewhere, [mut waiting, mut idle]) = (hold_elsewhere(&held), [(); 2].map(|()| pool.get().unwrap()));
+    let session = id(&mut waiting);
+    let waits = in_background(move || waiting.with_named_lock(held, PATIENCE, |_| Outcome::Ok(())));
+    wait_until_waiting(session);
+    idle.batch_execute("DO SLEEP(15)").expect("a long statement on a healthy network survives");
+
+    on_host("address del 192.0.2.2/24 dev host");
+    let sends = in_background(move || idle.with_named_lock(fresh("free"), SECOND, |_| Outcome::Ok(())));
+    for call in [waits, sends] {
+        let outcome = call.recv_timeout(stated(15));
+        assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "{outcome:?}");
+    }
+    on_host("address add 192.0.2.2/24 dev host");
+    pool.get().unwrap().with_named_lock(fresh("again"), SOON, |_| Outcome::Ok(())).unwrap();
+    host.wait().unwrap();
+}
+
+/// Ends with its standard input, and so with the client.
+fn relay() {
+    let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
+    let listener = TcpListener::bind(("0.0.0.0", 3306)).unwrap();
+    println!("listening");
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut server = UnixStream::connect(socket).unwrap();
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || io::copy(&mut client, &mut server));
+        }
+    });
+    io::read_to_string(io::stdin()).unwrap();
+}
