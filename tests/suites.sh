@@ -9,8 +9,8 @@ private_server_tests=(
     that_the_accounts_limit_refuses what_the_work_left_uncommitted_is_there
 )
 feature_suites=(quorum cli operator "${portable_suites[@]}")
-# The parts of those suites that only --full runs.
-expensive_tests=(clusters:: galera:: group:: haproxy:: router:: storm::)
+# The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
+expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: storm:: unreachable_for_the_idle_limit)
 
 # Always named together: with others, Cargo would build their dependencies once more, with other features.
 packages=(--package diesel-named-lock --package test-server)
@@ -46,7 +46,7 @@ plan_on_release() {
     [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip whatever_is_killed"
     plan "$1" "$options" "${feature_suites[@]:1}"
     # Most other tests of the quorum start three servers each.
-    plan "$1" "$options costs:: home::" quorum
+    plan "$1" "$options costs:: home::a_section home::a_guard" quorum
 }
 
 plan_on_url() {

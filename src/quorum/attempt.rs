@@ -1,7 +1,7 @@
 //! One attempt at the lock: what the [protocol](super::protocol) orders is sent to the nodes, and what they answer in time is heard.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Weak},
     thread,
     time::{Duration, Instant},
 };
@@ -10,11 +10,13 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
     Nodes,
+    admission::Admission,
     answers::Answers,
     error::{NodeReport, NodeState, QuorumError},
     link::{Common, Guard, Said, Task},
     links::Links,
     members::Members,
+    node::pool_is_full,
     node_set::NodeSet,
     part::Part,
     protocol::{Answer, Order, Protocol, Step},
@@ -53,6 +55,7 @@ pub(super) enum NotAcquired {
     TimedOut,
     /// Too few nodes could be used. The next attempt may succeed.
     TooFew,
+    HomeIsFull,
     SameServer([String; 2]),
 }
 
@@ -61,9 +64,15 @@ where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection + Send + 'static,
 {
-    pub(super) fn new(nodes: Arc<Nodes<M>>, lock: NamedLock, limit: IdleLimit, deadline: Deadline) -> Self {
+    pub(super) fn new(
+        nodes: Arc<Nodes<M>>,
+        lock: NamedLock,
+        limit: IdleLimit,
+        deadline: Deadline,
+        admission: Weak<Admission>,
+    ) -> Self {
         let members = Arc::new(Members::new(nodes.rules));
-        let common = Arc::new(Common { answers: Answers::new(), members, lock, limit, deadline });
+        let common = Arc::new(Common { answers: Answers::new(), members, lock, limit, deadline, admission });
         let (protocol, parts) = (Protocol::new(nodes.rules), nodes.all.iter().map(|_| Part::new()).collect());
         Self {
             links: Links::new(&nodes.all, common.clone()),
@@ -77,7 +86,7 @@ where
     }
 
     /// Acquires the lock, or what is enough of it.
-    pub(super) fn acquire(&mut self) -> Result<(), NotAcquired> {
+    pub(super) fn acquire(&mut self, waits_for_home: bool) -> Result<(), NotAcquired> {
         let mut step = self.protocol.start();
         loop {
             step = match step {
@@ -85,6 +94,9 @@ where
                     let next = self.ask(order, nodes);
                     if order == Order::Connect {
                         self.refuse_same_server()?;
+                        if waits_for_home && self.is_home_full() {
+                            return Err(NotAcquired::HomeIsFull);
+                        }
                     }
                     next
                 }
@@ -199,22 +211,26 @@ where
     }
 
     pub(super) fn lost(&self) -> QuorumError {
-        QuorumError::Lost { name: self.name().clone(), required: self.required(), nodes: self.reports() }
+        QuorumError::Lost { name: self.name().clone(), required: self.nodes.required(), nodes: self.reports() }
     }
 
     pub(super) fn no_majority(&self) -> QuorumError {
-        QuorumError::NoMajority {
-            name: self.name().clone(),
-            needed: self.nodes.rules.majority,
-            required: self.required(),
-            waited: self.common.deadline.elapsed(),
-            nodes: self.reports(),
-        }
+        self.nodes.no_majority(self.name(), self.common.deadline, self.reports())
     }
 
-    /// The name of the node that must be held.
-    fn required(&self) -> Option<String> {
-        self.nodes.rules.required.map(|node| self.nodes.all[node].name.clone())
+    pub(super) fn node_name(&self, node: usize) -> String {
+        self.nodes.all[node].name.clone()
+    }
+
+    /// Whether a node that would be the home, or might be, had no free connection.
+    fn is_home_full(&self) -> bool {
+        let is_full = |part: &Part| part.state == pool_is_full();
+        let may_be_home = |part: &&Part| is_full(part) || part.found.as_ref().is_some_and(|found| !found.is_read_only);
+        self.nodes
+            .home
+            .map(|home| &self.parts[home])
+            .or_else(|| self.parts.iter().find(may_be_home))
+            .is_some_and(is_full)
     }
 
     pub(super) fn members(&self) -> &Arc<Members> {

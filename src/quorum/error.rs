@@ -5,6 +5,7 @@ use std::{fmt, time::Duration};
 use crate::{
     connection_id::ConnectionId,
     error::{NamedLockError, recover},
+    error_text::excerpt,
     holder::SessionInfo,
     name::LockName,
 };
@@ -205,10 +206,10 @@ pub enum InvalidQuorum {
     #[error("invalid number of nodes {0}: must be from 3 to 64, since of two nodes neither may fail")]
     NodeCount(usize),
     /// Two nodes have the same name.
-    #[error("two nodes of the quorum have the name `{0}`: give each node its own")]
+    #[error("two nodes of the quorum have the name `{}`: give each node its own", excerpt(.0))]
     SameName(String),
     /// There is no node of the name that was given to `home` or `required_home`.
-    #[error("no node of the quorum has the name `{0}` of the home: use the name of a node")]
+    #[error("no node of the quorum has the name `{}` of the home: use the name of a node", excerpt(.0))]
     UnknownHome(String),
     /// The time for an answer is zero or too long.
     #[error("invalid time for an answer {0:?}: must be from 1 millisecond to 1 hour")]

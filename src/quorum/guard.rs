@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
 
-use super::{Turn, attempt::Attempt, error::QuorumError, members::Members};
+use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members};
 use crate::{driver::status::NamedLockConnection, log_target::TARGET, name::LockName};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
@@ -24,7 +24,7 @@ where
 {
     attempt: Attempt<M>,
     /// `None` once it is released.
-    turn: Option<Turn>,
+    admission: Option<Arc<Admission>>,
 }
 
 impl<M> QuorumGuard<M>
@@ -32,13 +32,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection + Send + 'static,
 {
-    pub(super) fn new(attempt: Attempt<M>, turn: Turn) -> Self {
-        Self { attempt, turn: Some(turn) }
+    pub(super) fn new(attempt: Attempt<M>, admission: Arc<Admission>) -> Self {
+        Self { attempt, admission: Some(admission) }
     }
 
     /// The turn belongs to no thread from now on.
     pub(super) fn detach(&self) {
-        self.turn.iter().for_each(Turn::detach);
+        self.admission.iter().for_each(|admission| admission.detach());
     }
 
     /// Runs `work` on the connection of the home, whose session is one of those that hold the lock.
@@ -53,18 +53,35 @@ where
     ///
     /// Returns [`QuorumError::Lost`] if the lock is lost. This `work` has not run, but what ran under the guard before may not have been alone.
     pub fn with_conn<T>(&mut self, work: impl FnOnce(&mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
+        self.with_home(|_, conn| work(conn))
+    }
+
+    /// Like [`with_conn`](Self::with_conn), and `work` also gets the name of the node that the connection leads to.
+    ///
+    /// ```no_run
+    /// # use diesel::{MysqlConnection, r2d2::ConnectionManager};
+    /// # use diesel_named_lock::quorum::{QuorumError, QuorumGuard};
+    /// # fn run(mut guard: QuorumGuard<ConnectionManager<MysqlConnection>>) -> Result<(), QuorumError> {
+    /// guard.with_home(|node, conn| println!("writing on {node}"))
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of [`with_conn`](Self::with_conn).
+    pub fn with_home<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         self.lend_to(work).ok_or_else(|| self.attempt.lost())
     }
 
     /// `None`: the lock is lost.
-    fn lend_to<T>(&mut self, work: impl FnOnce(&mut PooledConnection<M>) -> T) -> Option<T> {
+    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
             self.attempt.look_at_members();
             return None;
         };
-        let attempt = &mut self.attempt;
+        let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);
         let mut lent = scopeguard::guard(guard, |guard| attempt.take_back(node, guard));
-        Some(work(&mut lent))
+        Some(work(&home, &mut lent))
     }
 
     /// Runs `work` as the only one, and releases the lock.
@@ -72,7 +89,7 @@ where
     where
         E: From<QuorumError>,
     {
-        let Some(value) = self.lend_to(work) else {
+        let Some(value) = self.lend_to(|_, conn| work(conn)) else {
             // Nothing has run.
             let error = self.attempt.no_majority();
             let _ = self.finish();
@@ -130,10 +147,10 @@ where
     }
 
     fn finish(&mut self) -> Result<(), QuorumError> {
-        let turn = self.turn.take();
+        let admission = self.admission.take();
         let released = self.attempt.finish();
         self.attempt.members().close();
-        drop(turn);
+        drop(admission);
         released
     }
 }
@@ -168,7 +185,7 @@ where
     PooledConnection<M>: NamedLockConnection + Send + 'static,
 {
     fn drop(&mut self) {
-        if self.turn.is_none() {
+        if self.admission.is_none() {
             return;
         }
         if let Err(error) = self.finish() {

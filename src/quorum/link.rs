@@ -6,7 +6,7 @@
 use std::{
     io,
     sync::{
-        Arc,
+        Arc, Weak,
         mpsc::{self, SendError, Sender},
     },
     thread,
@@ -15,7 +15,10 @@ use std::{
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
-use super::{answers::Answers, error::NodeState, members::Members, node::Node, protocol::Order, worker::Worker};
+use super::{
+    admission::Admission, answers::Answers, error::NodeState, members::Members, node::Node, protocol::Order,
+    worker::Worker,
+};
 use crate::{
     blocking::guard::NamedLockGuard,
     deadline::Deadline,
@@ -77,6 +80,7 @@ where
     pub(super) lock: NamedLock,
     pub(super) limit: IdleLimit,
     pub(super) deadline: Deadline,
+    pub(super) admission: Weak<Admission>,
 }
 
 impl<M> Common<M>

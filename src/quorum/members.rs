@@ -19,6 +19,7 @@ struct Known {
     membership: Option<Membership<Instant>>,
     /// The closure is over. Nothing changes any more.
     has_ended: bool,
+    is_abandoned: bool,
     /// Those that are lost before the closure begins.
     lost_early: NodeSet,
     /// A member that was silent for longer is lost.
@@ -43,7 +44,16 @@ impl Members {
         let heard = vec![Instant::now(); rules.nodes];
         let (lost_early, reasons, speakers) = (NodeSet::default(), vec![None; rules.nodes], vec![None; rules.nodes]);
         let longest_silence = vec![Duration::MAX; rules.nodes];
-        let known = Known { membership: None, has_ended: false, lost_early, longest_silence, heard, reasons, speakers };
+        let known = Known {
+            membership: None,
+            has_ended: false,
+            is_abandoned: false,
+            lost_early,
+            longest_silence,
+            heard,
+            reasons,
+            speakers,
+        };
         Self { rules, known: Mutex::new(known), loss: Condvar::new() }
     }
 
@@ -139,6 +149,20 @@ impl Members {
         }
         known.open().into_iter().for_each(|membership| membership.lose(node));
         self.loss.notify_all();
+    }
+
+    /// Gives up the lock on all nodes, whose threads then release it. Has no effect once the closure is over.
+    pub(super) fn abandon(&self, reason: String) {
+        let mut known = self.lock();
+        let Some(membership) = known.open() else { return };
+        (0..self.rules.nodes).for_each(|node| membership.lose(node));
+        known.reasons.fill(Some(reason));
+        (known.has_ended, known.is_abandoned) = (true, true);
+        self.loss.notify_all();
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.lock().is_abandoned
     }
 
     /// Why a node that is no member any more was lost.

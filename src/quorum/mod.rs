@@ -1,5 +1,6 @@
 //! One lock over a majority of servers: it survives the loss of a server, and works on Galera and Group Replication.
 
+mod admission;
 mod answers;
 mod attempt;
 mod builder;
@@ -16,11 +17,18 @@ mod protocol;
 mod same_server;
 mod worker;
 
-use std::{convert::Infallible, fmt, sync::Arc, thread, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use self::{
+    admission::{Admission, Capacity},
     attempt::{Attempt, NotAcquired},
     node::Node,
     protocol::Rules,
@@ -87,6 +95,14 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// A node that was asked more than a second ago whether it is read-only is asked again before the closure runs. So a section that waited while
 /// another server was promoted runs on that one. If the home is demoted while the closure runs, its writes fail.
+/// [`QuorumGuard::with_home`] tells which node it is.
+///
+/// If sections have filled the pools, the next one waits, and returns [`NoMajority`](QuorumError::NoMajority) after its timeout. If other code
+/// has filled the home's pool, a section waits until its timeout or its idle limit, and then takes another home, unless this one is required.
+///
+/// If the home is unreachable for the idle limit while the closure runs, the other nodes are released and the section is
+/// [`Lost`](QuorumError::Lost). That is checked on a spare connection of the home's pool, which sections leave free while they can.
+/// A home that refuses to open that connection counts as unreachable, too.
 ///
 /// # Time limits
 ///
@@ -100,7 +116,7 @@ type Turn = line::Turn<LockName, Infallible>;
 /// A node that does not answer costs one section that time. Later sections leave it out, until a thread in the background finds that it answers
 /// again. At the end of a section, 20 ms are enough for nodes whose confirmation is not needed.
 ///
-/// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and eight times the time for an
+/// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten times the time for an
 /// answer. Its end takes at most three times the time for an answer. The closure's own statements have no limit.
 ///
 /// # What `Ok` means
@@ -133,6 +149,19 @@ struct Nodes<M: ManageConnection> {
     answer_within: Duration,
     /// The threads of this process that want the same lock. At most one of them asks the nodes.
     queue: Queue<LockName, Infallible>,
+    capacity: Arc<Capacity>,
+}
+
+impl<M: ManageConnection> Nodes<M> {
+    /// The name of the node that must be held.
+    fn required(&self) -> Option<String> {
+        self.rules.required.map(|node| self.all[node].name.clone())
+    }
+
+    fn no_majority(&self, name: &LockName, deadline: Deadline, nodes: Vec<NodeReport>) -> QuorumError {
+        let (needed, required) = (self.rules.majority, self.required());
+        QuorumError::NoMajority { name: name.clone(), needed, required, waited: deadline.elapsed(), nodes }
+    }
 }
 
 impl<M> Quorum<M>
@@ -219,13 +248,16 @@ where
         // The limit is for all statements of its connections, and not for one section only.
         let mut lock = lock.clone();
         lock.idle_limit = None;
-        let turn = self.wait_for_turn(name, deadline)?;
-        // As long as nothing can be had, it costs each server as much to be asked for nothing.
+        let admission = self.admit(name, deadline)?;
+        let admitted = Instant::now();
+        // Back off between attempts, since a failed one still puts load on every server.
         let mut backoff = Backoff::new(nodes.answer_within);
         loop {
-            let mut attempt = Attempt::new(nodes.clone(), lock.clone(), limit, deadline);
-            match attempt.acquire() {
-                Ok(()) => return Ok(QuorumGuard::new(attempt, turn)),
+            let mut attempt = Attempt::new(nodes.clone(), lock.clone(), limit, deadline, Arc::downgrade(&admission));
+            // A pool that stays full may be full of calls that hang on a dead server. Then the other nodes have to do.
+            let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < limit.seconds();
+            match attempt.acquire(waits_for_home) {
+                Ok(()) => return Ok(QuorumGuard::new(attempt, admission)),
                 Err(NotAcquired::TimedOut) => {
                     return Err(NotEntered::TimedOut { attempt: Some(Box::new(attempt)), deadline });
                 }
@@ -233,11 +265,21 @@ where
                     return Err(QuorumError::SameServer { first, second }.into());
                 }
                 Err(NotAcquired::TooFew) if deadline.has_passed() => return Err(attempt.no_majority().into()),
-                Err(NotAcquired::TooFew) => {}
+                Err(NotAcquired::TooFew | NotAcquired::HomeIsFull) => {}
             }
             drop(attempt);
             thread::sleep(deadline.at_most(backoff.next()));
         }
+    }
+
+    fn admit(&self, name: &LockName, deadline: Deadline) -> Result<Arc<Admission>, NotEntered<M>> {
+        let turn = self.wait_for_turn(name, deadline)?;
+        // A section that does not wait for the lock still waits for its connections.
+        let timeout = deadline.at_most(Duration::MAX).max(self.0.answer_within);
+        self.0.capacity.admit(turn, timeout).ok_or_else(|| {
+            let full = |node: &Arc<Node<M>>| NodeReport { node: node.name.clone(), state: node::pool_is_full() };
+            self.0.no_majority(name, deadline, self.0.all.iter().map(full).collect()).into()
+        })
     }
 
     fn wait_for_turn(&self, name: &LockName, deadline: Deadline) -> Result<Turn, NotEntered<M>> {

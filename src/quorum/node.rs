@@ -28,6 +28,10 @@ const MOST_STRAYS: usize = 32;
 /// A probe that has no answer after this many times the time for an answer is followed by another one, on another connection.
 const NEXT_PROBE: u32 = 3;
 
+pub(super) fn pool_is_full() -> NodeState {
+    NodeState::Failed("no connection of its pool was free; make the pool larger".into())
+}
+
 pub(super) struct Node<M: ManageConnection> {
     pub(super) name: String,
     pub(super) pool: Pool<M>,

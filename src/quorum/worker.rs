@@ -16,11 +16,10 @@ use super::{
     error::{NodeState, no_longer_held, reason},
     link::{Common, Guard, Said, Task},
     members::Voice,
-    node::Node,
+    node::{Node, pool_is_full},
     protocol::Order,
 };
 use crate::{
-    blocking::section::is_held_by,
     connection_id::ConnectionId,
     deadline::Timeout,
     driver::{
@@ -32,7 +31,7 @@ use crate::{
     guard_error::GuardError,
     log_target::TARGET,
     section::{
-        ask::{describe_holder, ping},
+        ask::{describe_holder, held_on, ping},
         idle_limit::{restore_timeouts, shorten_timeouts},
     },
     statement::{held_on::ServerRun, session_timeouts::Timeouts, whereabouts::AskWhereabouts},
@@ -55,6 +54,8 @@ where
     asked: Instant,
     /// The last question about a session that was lent had no answer. Its threads may have all connections of the pool.
     is_unanswered: bool,
+    /// When the server was last known to be reachable, while the closure has its connection.
+    reached: Instant,
     /// The server that the connection leads to.
     run: Option<ServerRun>,
     /// The session's timeouts before they were shortened.
@@ -83,7 +84,18 @@ where
     pub(super) fn new(node: Arc<Node<M>>, index: usize, slot: usize, common: Arc<Common<M>>) -> Self {
         let (voice, interval) = (Voice { node: index, thread: slot }, common.interval(None));
         let (seat, asked) = (Seat::Empty, Instant::now());
-        Self { node, voice, common, seat, asked, is_unanswered: false, run: None, timeouts: None, interval }
+        Self {
+            node,
+            voice,
+            common,
+            seat,
+            asked,
+            is_unanswered: false,
+            reached: asked,
+            run: None,
+            timeouts: None,
+            interval,
+        }
     }
 
     pub(super) fn serve(mut self, tasks: &Receiver<Task<M>>) {
@@ -136,6 +148,7 @@ where
     fn look_after(&mut self) {
         let (members, sent) = (self.common.members.clone(), Instant::now());
         match self.seat {
+            _ if members.is_abandoned() => return self.leave(),
             Seat::Empty | Seat::Connected(_) if members.is_open() => return self.join(),
             Seat::Empty | Seat::Connected(_) => return self.keep_alive(),
             Seat::Holding(_) | Seat::Lent(..) => {}
@@ -150,7 +163,16 @@ where
                 }
             }
             None if self.node.is_exhausted() && !self.is_unanswered => members.excuse(self.voice),
-            None => {}
+            None => return self.abandon_if_unreachable(),
+        }
+        self.reached = sent;
+    }
+
+    /// The closure probably hangs on its home, and would keep everybody else waiting for the other nodes.
+    fn abandon_if_unreachable(&self) {
+        if self.reached.elapsed().as_secs() >= self.common.limit.seconds() {
+            self.common.members.abandon(format!("the home `{}` was unreachable for the idle limit", self.node.name));
+            self.common.admission.upgrade().inspect(|admission| admission.end());
         }
     }
 
@@ -185,7 +207,10 @@ where
             // Any session may ask who holds a lock.
             Seat::Lent(session, _) => {
                 let (session, run, common) = (*session, self.run.clone()?, self.common.clone());
-                let ask = move |conn: &mut _| is_held_by(conn, common.name(), session, &run);
+                let ask = move |conn: &mut _| {
+                    let (found, server) = ready(held_on::<Blocking, _>(conn, common.name())).ok()?;
+                    Some(server.is_still(&run) && found.holder == Some(session))
+                };
                 let mut answer = self.node.ask(ask.clone());
                 if answer == Err(RecvTimeoutError::Timeout) {
                     // Perhaps only that connection was forgotten on the way.
@@ -214,7 +239,7 @@ where
             Ok(conn) => conn,
             Err(error) => {
                 if self.node.is_exhausted() {
-                    return failed("no connection of its pool was free; make the pool larger");
+                    return Said::Failed(pool_is_full());
                 }
                 self.node.mark_down(&NodeState::Failed(error.to_string()));
                 return failed(error);
@@ -300,7 +325,7 @@ where
                     guard.restore_later(before);
                 }
                 self.seat = Seat::Lent(guard.connection_id(), self.asked);
-                self.is_unanswered = false;
+                (self.is_unanswered, self.reached) = (false, Instant::now());
                 Said::Lent(guard, found)
             }
             Err(error) => {

@@ -11,6 +11,7 @@ use diesel::{
     prelude::*,
 };
 use diesel_named_lock::quorum::QuorumError;
+use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
     clusters::kill_9,
@@ -79,6 +80,7 @@ fn a_guard_gives_the_connection_of_the_promoted_server_unless_a_transaction_is_o
     let committed = guard.with_conn(|conn| commit(conn).map(|()| port(conn)));
     assert_eq!(committed.unwrap().unwrap(), ports[0]);
     assert_eq!(guard.with_conn(port).unwrap(), ports[2]);
+    guard.with_home(|node, conn| assert_eq!((node, port(conn)), ("c", ports[2]))).unwrap();
 
     set_read_only(&servers[2], "ON");
     wait_for_more_than_a_second();
@@ -117,4 +119,62 @@ fn a_home_that_is_lost_by_the_panic_of_a_hook_is_acquired_again() {
     wait_until("the node to count again", || guard.nodes() == NAMES);
     guard.release().expect("all three");
     assert_free(servers(), &name);
+}
+
+#[test]
+fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
+    let (servers, name) = (start_three(), fresh("stopped"));
+    let (quorum, lock) = (quorum_of(&servers), lock(&name).idle_limit(Duration::from_secs(12)));
+    let (stopped, is_stopped) = std::sync::mpsc::channel();
+    thread::scope(|scope| {
+        let hung = scope.spawn(|| {
+            quorum.run(&lock, |conn| {
+                signal(&servers[0], Signal::STOP);
+                stopped.send(()).unwrap();
+                let _ = conn.batch_execute("DO 1");
+                Outcome::Ok(())
+            })
+        });
+        is_stopped.recv().unwrap();
+        let next = quorum.run(&lock.clone().timeout(Duration::from_secs(90)), |_| Outcome::Ok(()));
+        signal(&servers[0], Signal::CONT);
+        next.expect("the other two nodes are a majority");
+        let hung = hung.join().unwrap();
+        assert!(matches!(hung, Err(QuorumError::Lost { .. })), "{hung:?}");
+    });
+    assert_free(&servers, &name);
+}
+
+#[test]
+fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_is_no_loss() {
+    let lock = unheld_lock().idle_limit(Duration::from_secs(12));
+    quorum().run(&lock, |conn| Outcome::Ok(conn.batch_execute("DO SLEEP(17)")?)).unwrap();
+}
+
+#[test]
+fn a_hundred_callers_on_pools_of_eight_all_run_on_the_home() {
+    let (quorum, home) = (quorum_of(servers()), port(&mut connect_to(&servers()[0])));
+    let call = || quorum.run(&unheld_lock(), |conn| Outcome::Ok(number(conn, "SELECT @@port + SLEEP(0.05) AS number")));
+    let ports =
+        thread::scope(|scope| [(); 100].map(|()| scope.spawn(call)).map(|caller| caller.join().unwrap().unwrap()));
+    assert_eq!(ports, [home; 100]);
+}
+
+#[test]
+fn as_many_guards_as_a_pool_has_connections_are_held_at_once_and_one_more_is_refused() {
+    let quorum = quorum_of(servers());
+    let _guards = [(); 8].map(|()| quorum.acquire(&unheld_lock().no_wait()).unwrap());
+    assert_failed(&quorum.acquire(&unheld_lock().no_wait()).unwrap_err(), "a", "make the pool larger");
+}
+
+#[test]
+fn a_pool_of_the_home_that_other_code_has_filled_is_waited_for() {
+    let pools = urls(servers()).map(pool_to);
+    let quorum = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
+    let (mut taken, start) = ([(); 8].map(|()| pools[0].get().unwrap()), Instant::now());
+    let home = port(&mut taken[0]);
+    let section = thread::spawn(move || quorum.run(&unheld_lock(), |conn| Outcome::Ok(port(conn))));
+    wait_until("the time for an answer to pass", || start.elapsed() > ANSWER_WITHIN);
+    drop(taken);
+    assert_eq!(section.join().unwrap().unwrap(), home);
 }
