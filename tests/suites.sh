@@ -15,7 +15,7 @@ expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:
 # Always named together: with others, Cargo would build their dependencies once more, with other features.
 packages=(--package diesel-named-lock --package test-server)
 cores=$(getconf _NPROCESSORS_ONLN)
-workers=4
+workers=6
 client=
 planned=()
 
@@ -43,7 +43,7 @@ plan() {
 plan_on_release() {
     local options=${expensive_tests[*]/#/--skip }
     # On MySQL 5.7, a killed session may hang if a client connects at that moment. So nothing may connect beside a KILL.
-    [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip whatever_is_killed"
+    [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip group_confirmation::"
     plan "$1" "$options" "${feature_suites[@]:1}"
     # Most other tests of the quorum start three servers each.
     plan "$1" "$options costs:: home::a_section home::a_guard" quorum
