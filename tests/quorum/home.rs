@@ -14,7 +14,7 @@ use diesel_named_lock::quorum::QuorumError;
 use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
-    clusters::kill_9,
+    clusters::{kill_9, stop},
     world::{begin, fresh, number, release_lock, wait_until},
 };
 
@@ -129,7 +129,7 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
     thread::scope(|scope| {
         let hung = scope.spawn(|| {
             quorum.run(&lock, |conn| {
-                signal(&servers[0], Signal::STOP);
+                stop(&servers[0]);
                 stopped.send(()).unwrap();
                 let _ = conn.batch_execute("DO 1");
                 Outcome::Ok(())
