@@ -174,7 +174,11 @@ pub fn is_alive(id: u64) -> bool {
 /// Until the session waits for a named lock.
 #[track_caller]
 pub fn wait_until_waiting(id: u64) {
-    let query = count_of_sessions(id, "User lock");
+    let mut query = count_of_sessions(id, "User lock");
+    if is_mysql_5_7() {
+        // That server also shows this state, for a moment, in the statements that try a lock before the wait.
+        query += " AND INFO NOT LIKE '%/*M! + 1 */%' AND INFO NOT LIKE '%FIELD(CONNECTION_ID()%'";
+    }
     let mut conn = connect();
     wait_until(&format!("connection {id} to wait for a named lock"), || number(&mut conn, &query) == Some(1));
 }
