@@ -10,10 +10,6 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 #[cfg(feature = "migrations")]
 pub use crate::migration::{MIGRATIONS, MigrationExt};
 pub use crate::{
-    blocking::pool::{
-        CleanSessions, HandedOffEvent, HandleLockEvent, HeldEvent, LostEvent, NamedLockPool, NamedLockPoolBuilder,
-        NopLockEventHandler, TimedOutEvent, WaitedEvent,
-    },
     driver::status::NamedLockConnection as MysqlSession,
     fence::FencingToken,
     job::{JobError, JobOutcome, JobState, JobStatus, SingletonJob},
@@ -21,16 +17,18 @@ pub use crate::{
         Finding, LockState, NamedLocks, OperatorError, Product, ServerReport, Severity, Topic, break_lock, named_locks,
         server_report,
     },
+    pool::{
+        CleanSessions, HandedOffEvent, HandleLockEvent, HeldEvent, LostEvent, NamedLockPool, NamedLockPoolBuilder,
+        NopLockEventHandler, TimedOutEvent, WaitedEvent,
+    },
 };
 use crate::{
     error::NamedLockError,
     fence::{FenceError, next_token},
-    holder::SessionInfo,
-    idle_limit::{IdleLimit, InvalidIdleLimit},
-    lock::NamedLock,
+    lock::{NamedLock, watch::Watch},
     name::LockName,
     section::outcome::Section,
-    watch::Watch,
+    session::{IdleLimit, InvalidIdleLimit, SessionInfo},
 };
 
 #[deprecated(since = "0.2.0", note = "use `SessionInfo`")]

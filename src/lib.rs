@@ -69,88 +69,51 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod backoff;
-#[cfg(feature = "blocking")]
-mod blocking;
-mod connection_id;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod deadline;
 #[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
 mod deprecated;
 #[cfg(any(doc, doctest))]
 pub mod docs;
-#[cfg(any(feature = "async", feature = "blocking"))]
 mod driver;
 mod error;
-mod error_text;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod family;
-#[cfg(all(feature = "fence", any(feature = "async", feature = "blocking")))]
+#[cfg(feature = "fence")]
 pub mod fence;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod guard_error;
-mod holder;
-mod idle_limit;
-#[cfg(all(feature = "job", any(feature = "async", feature = "blocking")))]
+#[cfg(feature = "job")]
 pub mod job;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod keep_alive_error;
-#[cfg(any(feature = "async", feature = "blocking"))]
 pub mod leadership;
-#[cfg(any(feature = "async", feature = "blocking"))]
 mod lock;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod log_target;
 #[cfg(feature = "migrations")]
 pub mod migration;
 mod name;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod names;
 #[cfg(feature = "async")]
 pub mod nonblocking;
-#[cfg(all(feature = "operator", any(feature = "async", feature = "blocking")))]
+#[cfg(feature = "operator")]
 pub mod operator;
-#[cfg(all(feature = "operator", any(feature = "async", feature = "blocking")))]
-mod operator_error;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod owned;
-#[cfg(any(feature = "async", feature = "blocking"))]
 pub mod permits;
-mod permits_error;
-#[cfg(any(feature = "async", feature = "blocking"))]
+pub mod pool;
 mod queue;
 #[cfg(feature = "quorum")]
 pub mod quorum;
-#[cfg(any(feature = "async", feature = "blocking"))]
 mod section;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod slots;
-#[cfg(any(feature = "async", feature = "blocking"))]
+mod session;
 mod statement;
-#[cfg(any(feature = "async", feature = "blocking"))]
-mod watch;
+mod time;
 
-#[cfg(feature = "blocking")]
-pub use blocking::{ext::NamedLockExt, guard::NamedLockGuard, pool, watched::WatchedGuard};
-pub use connection_id::ConnectionId;
 #[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
 #[deprecated(since = "0.2.0", note = "see the guide `upgrading`")]
 #[doc(hidden)]
-pub use deprecated::*;
+pub use self::deprecated::*;
 #[cfg(feature = "blocking")]
-pub use driver::status::NamedLockConnection;
-pub use error::NamedLockError;
-#[cfg(any(feature = "async", feature = "blocking"))]
-pub use guard_error::GuardError;
-pub use holder::SessionInfo;
-pub use idle_limit::{IdleLimit, InvalidIdleLimit};
-#[cfg(any(feature = "async", feature = "blocking"))]
-pub use keep_alive_error::KeepAliveError;
-#[cfg(any(feature = "async", feature = "blocking"))]
-pub use lock::NamedLock;
-pub use name::{InvalidName, LockName};
-#[cfg(any(feature = "async", feature = "blocking"))]
-pub use section::Section;
-#[cfg(any(feature = "async", feature = "blocking"))]
-pub use watch::Watch;
+pub use self::{
+    driver::status::NamedLockConnection,
+    lock::blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
+};
+pub use self::{
+    error::{
+        NamedLockError,
+        guard::{GuardError, KeepAliveError},
+    },
+    lock::{NamedLock, watch::Watch},
+    name::{InvalidName, LockName},
+    section::Section,
+    session::{ConnectionId, IdleLimit, InvalidIdleLimit, SessionInfo},
+};

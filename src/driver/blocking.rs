@@ -18,14 +18,12 @@ use diesel::{
 
 use super::{
     Driver, cache,
-    error_number::error_number,
+    retry::{Failed, error_number},
     status::{self, NamedLockConnection},
 };
 use crate::statement::{
-    Statement,
-    ask_again::Failed,
-    kill::{KillOwn, kill_own},
-    select::Select,
+    Select, Statement,
+    session::{KillOwn, kill_own},
 };
 
 pub(crate) struct Blocking;

@@ -1,26 +1,22 @@
 //! How a server that is as it should be answers each statement of a section, and what else could come.
 
+mod slots;
+
 use std::any::Any;
 
+use super::script::{OTHER, OWN, SECOND, Said, Scripted, Server};
 use crate::{
-    connection_id::ConnectionId,
     name::LockName,
+    session::ConnectionId,
     statement::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrAskOnce},
-        diagnostics::ErrorNumber,
-        leftovers::{Leftovers, ReleaseAllLocks},
-        ping::Ping,
-        process_list::{DescribeSession, Process},
+        holder::{DescribeSession, Holding, Process, WhoAmI, WhoHolds},
         release::{self, ReleaseLock},
-        session_timeouts::{AskTimeouts, Timeouts},
+        session::{AskTimeouts, ErrorNumber, Leftovers, Ping, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
-        who_am_i::WhoAmI,
-        who_holds::{Holding, WhoHolds},
     },
 };
-
-use super::script::{OTHER, OWN, SECOND, Said, Scripted, Server};
 
 /// In seconds: the default of both servers.
 pub(crate) const WAIT_TIMEOUT: u64 = 28_800;
@@ -92,6 +88,7 @@ macro_rules! scripted {
         }
     )*};
 }
+use scripted;
 
 scripted! {
     GetLock<'_>: (self, server, answer) => get_lock(server, self.name), ACQUIRE.into(),
@@ -124,20 +121,9 @@ scripted! {
     ReleaseAllLocks: (self, server, _answer) => release_all(server), vec![], [Said::Else];
 }
 
-mod slots;
+impl Scripted for crate::statement::session::IsReadOnly {}
 
-impl Scripted for crate::statement::read_only::IsReadOnly {}
-
-#[cfg(feature = "fence")]
-impl<const RESET: bool> Scripted for crate::statement::fence::AskToken<'_, RESET> {}
-#[cfg(feature = "fence")]
-impl Scripted for crate::statement::fence::NewestToken<'_> {}
-
-#[cfg(feature = "blocking")]
-impl Scripted for crate::statement::held_on::HeldOn<'_> {}
-
-#[cfg(feature = "quorum")]
-impl Scripted for crate::statement::whereabouts::AskWhereabouts {}
+impl Scripted for crate::statement::holder::HeldOn<'_> {}
 
 const RELEASE: [release::Answer; 4] =
     [release::Answer::Released, release::Answer::HeldAgain, release::Answer::NotHeld, release::Answer::OtherSession];

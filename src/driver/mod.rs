@@ -2,7 +2,6 @@
 
 pub(crate) mod blocking;
 pub(crate) mod cache;
-pub(crate) mod error_number;
 #[cfg(test)]
 pub(crate) mod honest;
 #[cfg(feature = "async")]
@@ -12,6 +11,7 @@ pub(crate) mod retry;
 #[cfg(test)]
 pub(crate) mod script;
 pub(crate) mod status;
+pub(crate) mod transaction;
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use diesel::{
     result::QueryResult,
 };
 
-use crate::statement::{Statement, ask_again::Failed};
+use self::retry::{Failed, error_number};
+use crate::statement::Statement;
 
 /// How long a server may take for an answer, beyond a wait for a lock, before its connection counts as dead.
 pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
@@ -49,7 +50,7 @@ pub(crate) trait Driver<C> {
     {
         match Self::ask(conn, statement).await {
             Ok(answer) => Ok(answer),
-            Err(error) => Err(Failed { number: error_number::error_number::<Self, C>(conn, &error).await, error }),
+            Err(error) => Err(Failed { number: error_number::<Self, C>(conn, &error).await, error }),
         }
     }
 

@@ -31,19 +31,19 @@ use super::{
     status::nonblocking::{self as status, NamedLockConnection},
 };
 use crate::{
-    family::FamilyKind,
-    name::LockName,
-    slots::{Slots, Wanted},
+    name::{
+        LockName,
+        family::FamilyKind,
+        slots::{Slots, Wanted},
+    },
     statement::{
-        Statement,
+        NumberedSelect, Statement,
         acquire::{GetLock, GetLockOrAskOnce},
         hang_up::WithoutTypes,
-        kill::{KillOwn, kill_own},
-        ping::Ping,
-        select::NumberedSelect,
+        holder::WhoHolds,
+        session::{KillOwn, Ping, kill_own},
         several::GetLocks,
         slots::Enter,
-        who_holds::WhoHolds,
     },
 };
 

@@ -12,8 +12,11 @@ use diesel::{
 
 use super::Driver;
 use crate::{
-    connection_id::ConnectionId,
-    statement::{Statement, kill::Kill, leftovers::ROLLBACK, session_timeouts::SetTimeouts},
+    session::ConnectionId,
+    statement::{
+        Statement,
+        session::{Kill, ROLLBACK, SetTimeouts},
+    },
 };
 
 pub(crate) const OWN: ConnectionId = ConnectionId::new(7);
@@ -71,7 +74,7 @@ pub(crate) enum Said {
     GetLock(String, Option<crate::statement::acquire::Answer>),
     /// Several at once, and about how many of them the answer is.
     GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Answer)>),
-    WhoHolds(String, Option<crate::statement::who_holds::Holding>),
+    WhoHolds(String, Option<crate::statement::holder::Holding>),
     Release(String, Option<crate::statement::release::Answer>),
     WhoAmI(Option<Option<ConnectionId>>),
     KillOwn,

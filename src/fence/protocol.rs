@@ -2,18 +2,20 @@
 
 use diesel::result::Error as Diesel;
 
-use super::{FencingToken, error::FenceError};
+use super::{FencingToken, error::FenceError, sql};
 use crate::{
-    driver::{Driver, error_number::UNKNOWN_COLUMN},
+    driver::{
+        Driver,
+        retry::{Failed, UNKNOWN_COLUMN},
+    },
     name::{self, LockName},
-    statement::{ask_again::Failed, fence},
 };
 
 pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) -> Result<FencingToken, FenceError> {
     if D::depth(conn)? > 0 {
         return Err(FenceError::InTransaction { name });
     }
-    let spent = fence::next_token::<D, C>(conn, &name, &key(&name)).await;
+    let spent = sql::next_token::<D, C>(conn, &name, &key(&name)).await;
     match spent.map_err(|failed| explain(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
         Some(token) => Ok(FencingToken(token)),
         None => Err(FenceError::NotHeld { name }),
@@ -28,7 +30,7 @@ pub(crate) async fn check<D: Driver<C>, C>(
     if D::depth(conn)? == 0 {
         return Err(FenceError::NoTransaction { name });
     }
-    let current = fence::locked_token::<D, C>(conn, &key(&name)).await;
+    let current = sql::locked_token::<D, C>(conn, &key(&name)).await;
     let current = current.map_err(|failed| explain(failed, &name, |_, source| FenceError::Database(source)))?;
     match current.map(FencingToken) {
         Some(current) if current == token => Ok(()),

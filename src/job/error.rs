@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use crate::{
     error::{NamedLockError, recover},
-    error_text::excerpt,
-    name::LockName,
+    name::{LockName, text::excerpt},
 };
 
 type Diesel = diesel::result::Error;

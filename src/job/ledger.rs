@@ -5,14 +5,14 @@
 
 use diesel::result::{Error, QueryResult};
 
+use super::sql::{self, Entry, Rows, Start};
 use crate::{
-    driver::{Driver, retry::pauses},
-    name::LockName,
-    statement::{
-        ask_again::{Failed, Unless, again},
-        ledger::{self, Entry, Rows, Start},
+    driver::{
+        Driver,
+        retry::{Failed, Unless, again, pauses},
         transaction::{commit, commit_again, roll_back},
     },
+    name::LockName,
 };
 
 /// The longest error text that the ledger keeps, in characters.
@@ -33,7 +33,7 @@ impl Ledger<'_> {
 
     /// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
     pub(super) async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Entry>, Failed> {
-        again!(D, conn, Unless::Interrupted, ledger::read::<D, C>(conn, self.rows()).await)
+        again!(D, conn, Unless::Interrupted, sql::read::<D, C>(conn, self.rows()).await)
     }
 
     /// Reads the ledger as it is now. First commits what raw SQL has begun.
@@ -55,7 +55,7 @@ impl Ledger<'_> {
     }
 
     async fn write_start<D: Driver<C>, C>(&self, conn: &mut C, start: Start<'_>, commits: bool) -> QueryResult<()> {
-        ledger::write_start::<D, C>(conn, self.rows(), start).await?;
+        sql::write_start::<D, C>(conn, self.rows(), start).await?;
         if commits { commit::<D, C>(conn).await } else { Ok(()) }
     }
 
@@ -106,8 +106,8 @@ impl Ledger<'_> {
     /// So it is repeated as long as the row is there.
     async fn write_end<D: Driver<C>, C>(&self, conn: &mut C, error: Option<&[u8]>) -> QueryResult<usize> {
         for pause in pauses() {
-            let written = ledger::write_end::<D, C>(conn, self.rows(), error).await?;
-            if written > 0 || !ledger::read::<D, C>(conn, self.rows()).await?.iter().any(Entry::is_own) {
+            let written = sql::write_end::<D, C>(conn, self.rows(), error).await?;
+            if written > 0 || !sql::read::<D, C>(conn, self.rows()).await?.iter().any(Entry::is_own) {
                 return Ok(written);
             }
             D::pause(pause).await;
@@ -121,7 +121,7 @@ impl Ledger<'_> {
     }
 
     async fn write_count_from_now<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
-        ledger::count_from_now::<D, C>(conn, self.rows()).await?;
+        sql::count_from_now::<D, C>(conn, self.rows()).await?;
         commit::<D, C>(conn).await
     }
 

@@ -4,7 +4,8 @@ use std::{fmt, time::SystemTime};
 
 use humantime::format_rfc3339_seconds;
 
-use crate::{connection_id::ConnectionId, holder::SessionInfo, statement::ledger::Entry};
+use super::sql::Entry;
+use crate::session::{ConnectionId, SessionInfo};
 
 /// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). It is no error if there was nothing to do.
 ///

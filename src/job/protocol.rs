@@ -16,13 +16,12 @@ use super::{
     ledger::{Ledger, commit_themselves},
     outcome::{JobOutcome, JobState, JobStatus},
     singleton::SingletonJob,
+    sql::Entry,
 };
 use crate::{
-    driver::Driver,
+    driver::{Driver, retry::Failed, transaction::commit_first},
     error::NamedLockError,
-    log_target::TARGET,
-    section::ask::who_holds,
-    statement::{ask_again::Failed, ledger::Entry, transaction::commit_first},
+    section::{ask::who_holds, log_line::TARGET},
 };
 
 /// Whether a job is due now.

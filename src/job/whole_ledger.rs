@@ -4,18 +4,16 @@ use super::{
     error::JobError,
     outcome::{JobStatus, LedgerEntry},
     singleton::SingletonJob,
+    sql,
+};
+use crate::driver::{
+    Driver,
+    retry::{Failed, Unless, again},
 };
 #[cfg(feature = "blocking")]
 use crate::driver::{
     blocking::{Blocking, ready},
     status::NamedLockConnection,
-};
-use crate::{
-    driver::Driver,
-    statement::{
-        ask_again::{Failed, Unless, again},
-        ledger,
-    },
 };
 
 type Diesel = diesel::result::Error;
@@ -69,7 +67,7 @@ pub fn read_ledger<C: NamedLockConnection>(conn: &mut C) -> Result<Vec<LedgerEnt
 }
 
 pub(crate) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    let rows = again!(D, conn, Unless::Interrupted, ledger::read_all::<D, C>(conn).await)?;
+    let rows = again!(D, conn, Unless::Interrupted, sql::read_all::<D, C>(conn).await)?;
     let mut entries = Vec::with_capacity(rows.len());
     for (job, row) in rows {
         let (job, key) = (job.0, row.key());

@@ -44,13 +44,13 @@
 //!   [`Instant`](std::time::Instant) reads stands still while a machine is suspended.
 
 #[cfg(feature = "blocking")]
-mod election;
+mod blocking;
 mod error;
-pub(crate) mod failover;
-#[cfg(feature = "blocking")]
-mod leader;
+#[cfg(feature = "async")]
+pub(crate) mod nonblocking;
+pub(crate) mod protocol;
 pub(crate) mod step_down;
 
 #[cfg(feature = "blocking")]
-pub use self::{election::LeaderElection, leader::Leadership};
+pub use self::blocking::{LeaderElection, Leadership};
 pub use self::{error::CampaignError, step_down::StepDown};

@@ -7,7 +7,7 @@ use std::{
 
 use log::warn;
 
-use crate::{connection_id::ConnectionId, log_target::TARGET, name::LockName};
+use crate::{name::LockName, section::log_line::TARGET, session::ConnectionId};
 
 /// A handle to ask a leader to step down, from anywhere in its process, for example from the thread of a signal handler.
 ///

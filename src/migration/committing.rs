@@ -6,13 +6,11 @@ use diesel::{
 };
 use diesel_migrations::MigrationHarness;
 
-use crate::{
-    driver::{
-        blocking::{Blocking, ready},
-        cache,
-        status::NamedLockConnection,
-    },
-    statement::transaction::{commit, commit_again},
+use crate::driver::{
+    blocking::{Blocking, ready},
+    cache,
+    status::NamedLockConnection,
+    transaction::{commit, commit_again},
 };
 
 /// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record would be lost when the

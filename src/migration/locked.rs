@@ -8,17 +8,18 @@ use diesel::{
     mysql::Mysql,
 };
 
-use super::{committing::Committing, database_lock, error::MigrationError, versions};
-use crate::{
-    driver::{
-        blocking::{Blocking, ready},
-        cache,
-        status::{self, NamedLockConnection},
-    },
-    statement::{
-        migration::{applied_versions, is_migrated, set_migrated},
-        transaction::commit_again,
-    },
+use super::{
+    committing::Committing,
+    database_lock,
+    error::MigrationError,
+    sql::{applied_versions, is_migrated, set_migrated},
+    versions,
+};
+use crate::driver::{
+    blocking::{Blocking, ready},
+    cache,
+    status::{self, NamedLockConnection},
+    transaction::commit_again,
 };
 
 /// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the lock.

@@ -131,6 +131,7 @@
 mod committing;
 mod error;
 mod locked;
+mod sql;
 mod steps;
 mod versions;
 
@@ -142,10 +143,13 @@ use diesel::{
 };
 use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 
-use self::locked::{is_up_to_date, locked};
 pub use self::{
     error::{MigrationError, Step},
     steps::{redo_last, revert_all, revert_last, run_pending},
+};
+use self::{
+    locked::{is_up_to_date, locked},
+    sql::current_database,
 };
 use crate::{
     driver::{
@@ -155,7 +159,6 @@ use crate::{
     },
     lock::NamedLock,
     name::{LockName, folded},
-    statement::migration::current_database,
 };
 
 /// The migrations for the tables of this crate: of [`next_token`](crate::fence::next_token), and of the ledger of

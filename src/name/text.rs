@@ -55,3 +55,8 @@ impl Hash for Text {
         (**self).hash(state);
     }
 }
+
+/// Returns the start of an input that may have any length.
+pub(crate) fn excerpt(input: &str) -> String {
+    input.char_indices().nth(100).map_or_else(|| input.to_owned(), |(end, _)| format!("{}…", &input[..end]))
+}

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use super::named_locks::{LockState, NamedLocks};
 use crate::{
-    family::{FamilyKind, Member, read_lock_name},
-    holder::SessionInfo,
-    name::LockName,
+    name::{
+        LockName,
+        family::{FamilyKind, Member, read_lock_name},
+    },
     permits::SharedLock,
+    session::SessionInfo,
 };
 
 /// The named locks of a server, with those of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put together. Returned by

@@ -6,26 +6,23 @@ use diesel::result::QueryResult;
 
 use super::{
     diagnosis,
+    error::OperatorError,
     named_locks::{LockState, NamedLocks},
     report::ServerReport,
+    sql::{
+        self, Privilege, facts,
+        named_locks::{Party, parties},
+    },
 };
 use crate::{
-    connection_id::ConnectionId,
     driver::Driver,
-    holder::SessionInfo,
     lock::NamedLock,
-    name::LockName,
-    operator_error::OperatorError,
+    name::{LockName, slots::Slots},
     section::{
         ask::{describe_session, holds_lock, who_am_i, who_holds},
         kill,
     },
-    slots::Slots,
-    statement::{
-        facts,
-        named_locks::{Party, parties},
-        privilege::{self, Privilege},
-    },
+    session::{ConnectionId, SessionInfo},
 };
 
 pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
@@ -91,7 +88,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
     }
     match kill::kill_holder::<D, C>(conn, session, name).await {
         Ok(killed) => Ok(killed),
-        Err(error) => Err(privilege::explain::<D, C>(conn, Privilege::Kill, error).await),
+        Err(error) => Err(sql::explain::<D, C>(conn, Privilege::Kill, error).await),
     }
 }
 

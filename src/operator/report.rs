@@ -2,17 +2,6 @@
 
 use std::fmt;
 
-#[cfg(feature = "blocking")]
-use diesel::result::QueryResult;
-
-#[cfg(feature = "blocking")]
-use super::protocol;
-#[cfg(feature = "blocking")]
-use crate::driver::{
-    blocking::{Blocking, ready},
-    status::NamedLockConnection,
-};
-
 /// The findings of [`server_report`] about a server. `{}` prints them for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -94,48 +83,6 @@ pub enum Topic {
     Proxy,
     /// A table of this crate in the current database needs an upgrade.
     TableFormat,
-}
-
-/// Checks whether named locks are safe on the server that `conn` is connected to.
-///
-/// The report says:
-///
-/// - which server this is, and whether a session can hold several locks at once (MySQL from 5.7.5, MariaDB from 10.0.2);
-/// - whether it is a replica or refuses writes;
-/// - whether it is a node of a cluster (Galera, Group Replication), has left it, or has lost its majority;
-/// - whether statements commit nothing by themselves (`autocommit`), and whether sessions share few threads;
-/// - which timeouts would cut a long section short;
-/// - whether a proxy is in between.
-///
-/// The guide "servers and proxies" says more about each. This function runs about a dozen statements and changes nothing. If this account
-/// may not see something, a finding says so and has the `GRANT`.
-///
-/// `named-lock doctor` prints it (feature `cli`).
-///
-/// # What it does not promise
-///
-/// It sees one server, from one session, at this moment. A server that is a primary today may be a replica tomorrow. It does not notice a
-/// proxy that gives every client a server connection of its own and does not say its name, nor a firewall that drops idle connections.
-///
-/// ```no_run
-/// # use diesel::{MysqlConnection, QueryResult};
-/// use diesel_named_lock::operator::{Severity, server_report};
-///
-/// # fn check(conn: &mut MysqlConnection) -> QueryResult<()> {
-/// let report = server_report(conn)?;
-/// println!("{report}");
-/// assert!(report.max_severity() < Severity::Danger, "named locks protect nothing here");
-/// # Ok(())
-/// # }
-/// ```
-///
-/// # Errors
-///
-/// Returns Diesel's error if the server does not answer the simplest of the questions, or if the session has a `sql_select_limit`, which would
-/// hide rows.
-#[cfg(feature = "blocking")]
-pub fn server_report<C: NamedLockConnection>(conn: &mut C) -> QueryResult<ServerReport> {
-    ready(protocol::server_report::<Blocking, C>(conn))
 }
 
 impl ServerReport {

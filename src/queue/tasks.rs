@@ -5,7 +5,7 @@ use std::{hash::Hash, sync::Arc};
 use tokio::{sync::Notify, time::timeout_at};
 
 use super::line::{Queue, Turn, Waits};
-use crate::deadline::Deadline;
+use crate::time::Deadline;
 
 /// A task in line awaits its turn, and leaves the line if its future is dropped.
 ///

@@ -13,9 +13,9 @@ use super::{
     admission::Admission,
     answers::Answers,
     error::{NodeReport, NodeState, QuorumError},
-    link::{Common, Guard, Said, Task},
     links::Links,
     members::Members,
+    message::{Common, Guard, Said, Task},
     node::pool_is_full,
     node_set::NodeSet,
     part::Part,
@@ -23,12 +23,12 @@ use super::{
     same_server::find_same_server,
 };
 use crate::{
-    deadline::Deadline,
     driver::status::{self, NamedLockConnection},
     error::NamedLockError,
-    idle_limit::IdleLimit,
     lock::NamedLock,
     name::LockName,
+    session::IdleLimit,
+    time::Deadline,
 };
 
 /// How long a release waits for more confirmations than it needs.

@@ -3,11 +3,9 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    connection_id::ConnectionId,
     error::{NamedLockError, recover},
-    error_text::excerpt,
-    holder::SessionInfo,
-    name::LockName,
+    name::{LockName, text::excerpt},
+    session::{ConnectionId, SessionInfo},
 };
 
 type Diesel = diesel::result::Error;

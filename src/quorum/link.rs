@@ -6,98 +6,20 @@
 use std::{
     io,
     sync::{
-        Arc, Weak,
+        Arc,
         mpsc::{self, SendError, Sender},
     },
     thread,
-    time::Duration,
 };
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    admission::Admission, answers::Answers, error::NodeState, members::Members, node::Node, protocol::Order,
+    message::{Common, Task},
+    node::Node,
     worker::Worker,
 };
-use crate::{
-    blocking::guard::NamedLockGuard,
-    deadline::Deadline,
-    driver::status::NamedLockConnection,
-    idle_limit::IdleLimit,
-    lock::NamedLock,
-    name::LockName,
-    statement::{session_timeouts::Timeouts, whereabouts::Whereabouts},
-};
-
-pub(super) type Guard<M> = NamedLockGuard<PooledConnection<M>>;
-
-/// What the thread is to do.
-pub(super) enum Task<M>
-where
-    M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
-{
-    Carry(Order),
-    /// Hand over the guard, for the closure, and say where it leads if that is asked.
-    Lend {
-        looks: bool,
-    },
-    /// The only one without an answer.
-    TakeBack(Box<Guard<M>>),
-    /// Say who holds the lock.
-    Describe,
-}
-
-/// The thread's answer.
-pub(super) enum Said<M>
-where
-    M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
-{
-    Connected(Whereabouts),
-    Granted,
-    Busy,
-    /// The lock was held until it was released.
-    Released {
-        left_open: bool,
-    },
-    Lent(Box<Guard<M>>, Option<Whereabouts>),
-    Described(NodeState),
-    Failed(NodeState),
-}
-
-/// How many times within its idle limit a session is asked whether it holds the lock.
-const QUESTIONS_PER_LIMIT: u32 = 3;
-
-/// What all links of a section share.
-pub(super) struct Common<M>
-where
-    M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
-{
-    pub(super) answers: Answers<Said<M>>,
-    pub(super) members: Arc<Members>,
-    pub(super) lock: NamedLock,
-    pub(super) limit: IdleLimit,
-    pub(super) deadline: Deadline,
-    pub(super) admission: Weak<Admission>,
-}
-
-impl<M> Common<M>
-where
-    M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
-{
-    pub(super) fn name(&self) -> &LockName {
-        &self.lock.names()[0]
-    }
-
-    /// How often a session is asked, so that it is not idle for too long: it may have shorter timeouts than the limit.
-    pub(super) fn interval(&self, timeouts: Option<Timeouts>) -> Duration {
-        let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.limit.seconds());
-        Duration::from_secs(limit) / QUESTIONS_PER_LIMIT
-    }
-}
+use crate::driver::status::NamedLockConnection;
 
 /// When it is dropped, the thread releases what it holds.
 pub(super) struct Link<M>

@@ -7,7 +7,8 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use super::{
     answers::Late,
     error::NodeState,
-    link::{Common, Guard, Link, Said, Task},
+    link::Link,
+    message::{Common, Guard, Said, Task},
     node::Node,
     node_set::NodeSet,
 };

@@ -10,11 +10,13 @@ mod link;
 mod links;
 mod members;
 mod membership;
+mod message;
 mod node;
 mod node_set;
 mod part;
 mod protocol;
 mod same_server;
+mod sql;
 mod worker;
 
 use std::{
@@ -39,14 +41,13 @@ pub use self::{
     guard::{QuorumGuard, QuorumWatch},
 };
 use crate::{
-    backoff::Backoff,
-    deadline::Deadline,
     driver::status::NamedLockConnection,
     error::NamedLockError,
-    idle_limit::IdleLimit,
     lock::NamedLock,
     name::LockName,
     queue::line::{self, NoTurn, Queue},
+    session::IdleLimit,
+    time::{Backoff, Deadline},
 };
 
 type Turn = line::Turn<LockName, Infallible>;

@@ -12,15 +12,16 @@ use std::{
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
 use log::warn;
 
-use super::error::{NodeReport, NodeState};
+use super::{
+    error::{NodeReport, NodeState},
+    sql::Place,
+};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
         status::NamedLockConnection,
     },
-    log_target::TARGET,
-    section::ask::ping,
-    statement::whereabouts::Place,
+    section::{ask::ping, log_line::TARGET},
 };
 
 /// If so many threads still wait for a server although nobody waits for them, no section asks it.

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::error::NodeState;
-use crate::statement::whereabouts::Whereabouts;
+use super::{error::NodeState, sql::Whereabouts};
 
 /// How long what a node said about itself is taken for true.
 const KNOWN_FOR: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use crate::{
     lock::NamedLock,
     name::LockName,
     section::ask::who_holds,
-    statement::held_on::ServerRun,
+    statement::holder::ServerRun,
 };
 
 /// Returns the names of two nodes that are one server. `runs` is what each has said about itself.

@@ -14,27 +14,27 @@ use log::warn;
 
 use super::{
     error::{NodeState, no_longer_held, reason},
-    link::{Common, Guard, Said, Task},
     members::Voice,
+    message::{Common, Guard, Said, Task},
     node::{Node, pool_is_full},
     protocol::Order,
+    sql::AskWhereabouts,
 };
 use crate::{
-    connection_id::ConnectionId,
-    deadline::Timeout,
     driver::{
         blocking::{Blocking, ready},
         retry::ask_again,
         status::{self, NamedLockConnection},
     },
-    error::NamedLockError,
-    guard_error::GuardError,
-    log_target::TARGET,
+    error::{NamedLockError, guard::GuardError},
     section::{
         ask::{describe_holder, held_on, ping},
         idle_limit::{restore_timeouts, shorten_timeouts},
+        log_line::TARGET,
     },
-    statement::{held_on::ServerRun, session_timeouts::Timeouts, whereabouts::AskWhereabouts},
+    session::ConnectionId,
+    statement::{holder::ServerRun, session::Timeouts},
+    time::Timeout,
 };
 
 /// After so many questions without an answer, a node is lost. The server frees the lock after all of the session's limit.

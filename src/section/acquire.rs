@@ -4,21 +4,6 @@ use std::sync::Arc;
 
 use diesel::result::Error;
 
-use crate::{
-    connection_id::ConnectionId,
-    deadline::{Deadline, Timeout},
-    driver::{Driver, out_of_step::OutOfStep},
-    error::NamedLockError,
-    idle_limit::IdleLimit,
-    name::LockName,
-    slots::{Slots, Wanted},
-    statement::{
-        acquire::Answer,
-        release::{self, ReleaseLock},
-        several::MOST,
-    },
-};
-
 use super::{
     ask::{holds_lock, who_holds},
     hold::Hold,
@@ -26,6 +11,21 @@ use super::{
     kill::kill_holder,
     log_line,
     waiting::{timed_out, wait_for_lock},
+};
+use crate::{
+    driver::{Driver, out_of_step::OutOfStep},
+    error::NamedLockError,
+    name::{
+        LockName,
+        slots::{Slots, Wanted},
+    },
+    session::{ConnectionId, IdleLimit},
+    statement::{
+        acquire::Answer,
+        release::{self, ReleaseLock},
+        several::MOST,
+    },
+    time::{Deadline, Timeout},
 };
 
 /// Up to this many free locks are acquired however short the timeout is. Thousands take seconds.

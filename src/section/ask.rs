@@ -5,26 +5,18 @@ use std::time::Duration;
 use diesel::result::{Error, QueryResult};
 
 #[cfg(feature = "blocking")]
-use crate::statement::held_on::{HeldOn, ServerRun};
+use crate::statement::holder::{HeldOn, ServerRun};
 use crate::{
-    connection_id::ConnectionId,
     driver::{
         Driver,
         out_of_step::OutOfStep,
-        retry::{ask_again, batch_again},
+        retry::{Failed, Unless, again, ask_again, batch_again},
     },
-    holder::SessionInfo,
     name::LockName,
+    session::{ConnectionId, SessionInfo},
     statement::{
-        ask_again::{Failed, Unless, again},
-        diagnostics::NOT_RECORDED,
-        leftovers::{FailInTransaction, IN_TRANSACTION, ROLLBACK},
-        ping::Ping,
-        process_list::{DescribeSession, Process, ProcessList},
-        read_only::IsReadOnly,
-        session_timeouts::AskTimeouts,
-        who_am_i::WhoAmI,
-        who_holds::{Holding, WhoHolds},
+        holder::{DescribeSession, Holding, Process, ProcessList, WhoAmI, WhoHolds},
+        session::{AskTimeouts, FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK},
     },
 };
 

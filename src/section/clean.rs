@@ -2,13 +2,12 @@
 
 use diesel::result::QueryResult;
 
-use crate::{
-    connection_id::ConnectionId,
-    driver::{Driver, retry::ask_again},
-    statement::leftovers::{Leftovers, ReleaseAllLocks},
-};
-
 use super::ask::{is_in_transaction, roll_back_plainly};
+use crate::{
+    driver::{Driver, retry::ask_again},
+    session::ConnectionId,
+    statement::session::{Leftovers, ReleaseAllLocks},
+};
 
 /// What was found and removed.
 pub(crate) struct Cleaned {

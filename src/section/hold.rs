@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use diesel::result::QueryResult;
 
-use crate::{
-    connection_id::ConnectionId,
-    driver::{Driver, retry::ask_again},
-    error::NamedLockError,
-    name::LockName,
-    names::Names,
-    section::{
-        ask::{holds_lock, is_primary, who_holds},
-        kill::kill_own,
-    },
-    slots::Slots,
-    statement::{session_timeouts::Timeouts, slots::CountHeld, who_holds::Holding},
+#[cfg(feature = "blocking")]
+use super::ask::held_on;
+use super::{
+    ask::{holds_lock, is_primary, who_holds},
+    kill::kill_own,
 };
 #[cfg(feature = "blocking")]
-use crate::{section::ask::held_on, statement::held_on::ServerRun};
+use crate::statement::holder::ServerRun;
+use crate::{
+    driver::{Driver, retry::ask_again},
+    error::NamedLockError,
+    name::{LockName, names::Names, slots::Slots},
+    session::ConnectionId,
+    statement::{holder::Holding, session::Timeouts, slots::CountHeld},
+};
 
 /// The locks of one section that a session holds, or may hold.
 ///

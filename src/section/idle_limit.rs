@@ -3,17 +3,15 @@
 use diesel::result::QueryResult;
 use log::warn;
 
+use super::{kill::kill_own, log_line::TARGET};
 use crate::{
     driver::{
         Driver,
         retry::{ask_again, execute_again},
     },
-    idle_limit::IdleLimit,
-    log_target::TARGET,
-    statement::session_timeouts::{AskTimeouts, SetTimeouts, Timeouts},
+    session::IdleLimit,
+    statement::session::{AskTimeouts, SetTimeouts, Timeouts},
 };
-
-use super::kill::kill_own;
 
 /// Shortens the session's timeouts, and keeps the previous ones in `before`.
 pub(crate) async fn limit_idle_time<D: Driver<C>, C>(

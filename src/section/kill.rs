@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 
+use super::ask::who_holds;
 use crate::{
-    connection_id::ConnectionId,
     driver::{
         Driver,
         out_of_step::OutOfStep,
         retry::{batch_again, pauses},
     },
     name::LockName,
-    statement::kill::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
+    session::ConnectionId,
+    statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
 };
-
-use super::ask::who_holds;
 
 /// Kills the session of this connection, from within. Soon after, the server rolls back and frees the locks.
 ///

@@ -5,7 +5,8 @@ use std::{error::Error, time::Duration};
 
 use log::{debug, warn};
 
-use crate::{error::NamedLockError, log_target::TARGET, names::Names, section::hold::Hold};
+use super::hold::Hold;
+use crate::{error::NamedLockError, name::names::Names};
 
 pub(crate) fn acquired(hold: &Hold, waited: Duration) {
     let (names, connection) = (hold.names(), hold.session().get());
@@ -67,3 +68,5 @@ pub(crate) fn dropped(hold: &Hold) {
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
     warn!(target: TARGET, connection; "{names}: dropped before its release{on}, the session is killed");
 }
+
+pub(crate) const TARGET: &str = "diesel_named_lock";

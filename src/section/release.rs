@@ -7,23 +7,22 @@ use diesel::{
 };
 use log::warn;
 
-use crate::{
-    connection_id::ConnectionId,
-    driver::{Driver, out_of_step::OutOfStep, retry::ask_again},
-    error::NamedLockError,
-    log_target::TARGET,
-    name::LockName,
-    statement::{
-        Statement,
-        release::{Answer, ReleaseLock},
-    },
-};
-
 use super::{
     ask::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
     hold::Hold,
     idle_limit::restore_timeouts,
     kill::kill_holder,
+    log_line::TARGET,
+};
+use crate::{
+    driver::{Driver, out_of_step::OutOfStep, retry::ask_again},
+    error::NamedLockError,
+    name::LockName,
+    session::ConnectionId,
+    statement::{
+        Statement,
+        release::{Answer, ReleaseLock},
+    },
 };
 
 impl Hold {

@@ -2,8 +2,13 @@
 
 use std::iter;
 
+use super::{
+    ask::holds_lock,
+    hold::Hold,
+    release::ask_to_release,
+    waiting::{MYSQL_TIME_LIMIT, explain},
+};
 use crate::{
-    deadline::Deadline,
     driver::Driver,
     error::NamedLockError,
     statement::{
@@ -11,13 +16,7 @@ use crate::{
         release,
         several::{GetLocks, MOST, ReleaseLocks},
     },
-};
-
-use super::{
-    ask::holds_lock,
-    hold::Hold,
-    release::ask_to_release,
-    waiting::{MYSQL_TIME_LIMIT, explain},
+    time::Deadline,
 };
 
 impl Hold {

@@ -5,27 +5,26 @@ use std::{sync::Arc, time::Duration};
 use diesel::result::QueryResult;
 use log::warn;
 
-use crate::{
-    connection_id::ConnectionId,
-    deadline::Deadline,
-    driver::{Driver, retry::ask_again},
-    error::NamedLockError,
-    log_target::TARGET,
-    name::LockName,
-    names::Names,
-    slots::Slots,
-    statement::{
-        acquire,
-        ask_again::Failed,
-        slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
-    },
-};
-
 use super::{
     acquire::Request,
     ask::who_am_i,
     hold::Hold,
+    log_line::TARGET,
     waiting::{explain, timed_out},
+};
+use crate::{
+    driver::{
+        Driver,
+        retry::{Failed, ask_again},
+    },
+    error::NamedLockError,
+    name::{LockName, names::Names, slots::Slots},
+    session::ConnectionId,
+    statement::{
+        acquire,
+        slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
+    },
+    time::Deadline,
 };
 
 /// The pauses between two looks at the slots, by the session that is first in line.

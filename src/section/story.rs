@@ -1,8 +1,8 @@
 //! What was said in a section, lock by lock, and what it proves.
 
 use crate::{
-    connection_id::ConnectionId,
     driver::script::{OTHER, OWN, Said},
+    session::ConnectionId,
     statement::{acquire, release},
 };
 

@@ -1,27 +1,24 @@
 //! The promise, for every sequence of answers, errors, strikes of `KILL QUERY`, and panics, up to a depth.
 
+mod slots;
+
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     time::{Duration, Instant},
 };
 
-mod slots;
-
 use super::{acquire::Request, hold::Hold, kill::kill_own, story::Story};
 use crate::{
-    connection_id::ConnectionId,
-    deadline::Timeout,
     driver::{
         blocking::ready,
         honest::WAIT_TIMEOUT,
         script::{OTHER, OWN, Play, Plays, Said, Script, explore},
     },
     error::NamedLockError,
-    idle_limit::IdleLimit,
-    name::LockName,
-    names::Names,
-    slots::Wanted,
+    name::{LockName, names::Names, slots::Wanted},
+    session::{ConnectionId, IdleLimit},
     statement::acquire,
+    time::Timeout,
 };
 
 /// Who holds the lock before the section begins.

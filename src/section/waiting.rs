@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
+use super::ask::holds_lock;
 use crate::{
-    deadline::{Deadline, Timeout},
-    driver::{Driver, error_number::DEADLOCK, out_of_step::OutOfStep},
+    driver::{
+        Driver,
+        out_of_step::OutOfStep,
+        retry::{DEADLOCK, Failed},
+    },
     error::NamedLockError,
     name::LockName,
     statement::{
-        acquire::{Answer, GetLock, GetLockOnMysql, GetLockOrAskOnce},
-        ask_again::Failed,
-        diagnostics::NOT_RECORDED,
-        wait::Wait,
+        acquire::{Answer, GetLock, GetLockOnMysql, GetLockOrAskOnce, Wait},
+        session::NOT_RECORDED,
     },
+    time::{Deadline, Timeout},
 };
-
-use super::ask::holds_lock;
 
 /// In seconds. An endless async wait queues again after this time, since only an answer shows that its connection is alive.
 const ENDLESS_WAIT_STEP: u32 = 30;

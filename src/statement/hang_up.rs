@@ -6,7 +6,7 @@ use diesel::{
     result::QueryResult,
 };
 
-use super::{Statement, select::NumberedSelect};
+use super::{NumberedSelect, Statement};
 
 /// Looks like a question that the connection has prepared, but its parameters have no types.
 ///

@@ -3,49 +3,18 @@
 //! No other module writes SQL. A driver sends it.
 
 pub(crate) mod acquire;
-pub(crate) mod ask_again;
-pub(crate) mod diagnostics;
-#[cfg(feature = "operator")]
-pub(crate) mod facts;
-#[cfg(feature = "fence")]
-pub(crate) mod fence;
 #[cfg(feature = "async")]
 pub(crate) mod hang_up;
-#[cfg(feature = "blocking")]
-pub(crate) mod held_on;
-pub(crate) mod kill;
-#[cfg(feature = "job")]
-pub(crate) mod ledger;
-pub(crate) mod leftovers;
-#[cfg(feature = "migrations")]
-pub(crate) mod migration;
-#[cfg(feature = "operator")]
-pub(crate) mod named_locks;
-pub(crate) mod ping;
-#[cfg(feature = "operator")]
-pub(crate) mod privilege;
-pub(crate) mod process_list;
-#[cfg(feature = "operator")]
-pub(crate) mod question;
-pub(crate) mod read_only;
+pub(crate) mod holder;
 pub(crate) mod release;
-pub(crate) mod select;
-#[cfg(feature = "job")]
-mod server_time;
-pub(crate) mod session_timeouts;
+pub(crate) mod session;
 pub(crate) mod several;
 pub(crate) mod slots;
-pub(crate) mod transaction;
-#[cfg(feature = "operator")]
-mod version;
-pub(crate) mod wait;
-#[cfg(feature = "quorum")]
-pub(crate) mod whereabouts;
-pub(crate) mod who_am_i;
-pub(crate) mod who_holds;
 
 use std::time::Duration;
 
+#[cfg(feature = "async")]
+use diesel::sql_types::{BigInt, Nullable, Unsigned};
 use diesel::{
     deserialize::FromSqlRow,
     mysql::Mysql,
@@ -91,12 +60,12 @@ pub(crate) trait Statement: Query + QueryFragment<Mysql> + QueryId + Scripted {
 
 /// Bytes in UTF-8, whatever the session's character set. MySQL would read a text in the session's character set, so that `SET NAMES latin1`
 /// would change the name.
-fn push_name<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
+pub(crate) fn push_name<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
     out.push_bind_param::<Binary, _>(name.as_str().as_bytes())
 }
 
 /// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.
-fn push_table(out: &mut AstPass<'_, '_, Mysql>, sql: &str) {
+pub(crate) fn push_table(out: &mut AstPass<'_, '_, Mysql>, sql: &str) {
     out.unsafe_to_cache_prepared();
     out.push_sql(sql);
 }
@@ -110,7 +79,7 @@ macro_rules! cached {
         }
     )*};
 }
-use cached;
+pub(crate) use cached;
 
 /// Statements that are prepared for one execution.
 macro_rules! not_cached {
@@ -121,4 +90,85 @@ macro_rules! not_cached {
         }
     )*};
 }
-use not_cached;
+pub(crate) use not_cached;
+
+/// `SELECT`, the columns of the statement, `LIMIT 1`.
+///
+/// The limit has an effect only in a session whose `sql_select_limit` is 0.
+pub(crate) struct Select<'a, S>(pub(crate) &'a S);
+
+/// The same, preceded by a number that no other question has. The answer repeats it.
+///
+/// After a future was dropped, a connection may still have the answer to an earlier question, which must not be taken for the answer to this
+/// one. Nor must this answer be taken for the answer to a pool's `SELECT 1`: the number does not fit into an `i32`.
+///
+/// If the future was dropped while its statement was prepared, the driver takes that statement for this one and executes it, unless it has
+/// another number of parameters. That is what the [`FILLERS`] are for.
+#[cfg(feature = "async")]
+pub(crate) struct NumberedSelect<'a, S> {
+    pub(crate) statement: &'a S,
+    pub(crate) number: u64,
+}
+
+/// With them, a release has 31 parameters and the question who holds a lock has 29. An `INSERT` of several rows and columns never has a prime
+/// number of them.
+#[cfg(feature = "async")]
+const FILLERS: u32 = 27;
+
+fn push_start<S: Statement>(out: &mut AstPass<'_, '_, Mysql>, statement: &S) {
+    if !statement.is_cached() {
+        out.unsafe_to_cache_prepared();
+    }
+    out.push_sql("SELECT ");
+    if let Some(millis) = statement.time_limit() {
+        out.push_sql(&format!("/*+ MAX_EXECUTION_TIME({millis}) */ "));
+    }
+}
+
+impl<S: Statement> QueryFragment<Mysql> for Select<'_, S> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        push_start(&mut out, self.0);
+        self.0.walk_ast(out.reborrow())?;
+        out.push_sql(" LIMIT 1");
+        Ok(())
+    }
+}
+
+impl<S: Query> Query for Select<'_, S> {
+    type SqlType = S::SqlType;
+}
+
+impl<S: QueryId> QueryId for Select<'_, S> {
+    type QueryId = Select<'static, S::QueryId>;
+    const HAS_STATIC_QUERY_ID: bool = S::HAS_STATIC_QUERY_ID;
+}
+
+#[cfg(feature = "async")]
+impl<S: Statement> QueryFragment<Mysql> for NumberedSelect<'_, S> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        push_start(&mut out, self.statement);
+        // MySQL takes a bare parameter for a string.
+        out.push_sql("COALESCE(CAST(");
+        out.push_bind_param::<Unsigned<BigInt>, _>(&self.number)?;
+        out.push_sql(" AS UNSIGNED)");
+        for _ in 0..FILLERS {
+            out.push_sql(", ");
+            out.push_bind_param::<Nullable<Unsigned<BigInt>>, _>(&None::<u64>)?;
+        }
+        out.push_sql("), ");
+        self.statement.walk_ast(out.reborrow())?;
+        out.push_sql(" LIMIT 1");
+        Ok(())
+    }
+}
+
+#[cfg(feature = "async")]
+impl<S: Query> Query for NumberedSelect<'_, S> {
+    type SqlType = (Unsigned<BigInt>, S::SqlType);
+}
+
+#[cfg(feature = "async")]
+impl<S: QueryId> QueryId for NumberedSelect<'_, S> {
+    type QueryId = NumberedSelect<'static, S::QueryId>;
+    const HAS_STATIC_QUERY_ID: bool = S::HAS_STATIC_QUERY_ID;
+}

@@ -8,7 +8,7 @@ use diesel::{
 };
 
 use super::{Statement, cached, push_name};
-use crate::{connection_id::ConnectionId, name::LockName};
+use crate::{name::LockName, session::ConnectionId};
 
 /// The server's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,10 @@ use diesel::{
 };
 
 use super::{Statement, not_cached, push_name};
-use crate::{connection_id::ConnectionId, family::FamilyKind, name::LockName, slots::Slots};
+use crate::{
+    name::{LockName, family::FamilyKind, slots::Slots},
+    session::ConnectionId,
+};
 
 /// The server's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Slots behind a turnstile. What one statement does to several locks is noted lock by lock.
 
-use super::*;
+use super::{scripted, *};
 use crate::{
-    slots::Slots,
+    name::slots::Slots,
     statement::slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
 };
 

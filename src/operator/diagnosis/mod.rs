@@ -1,11 +1,14 @@
 //! Turns facts about a server into findings about named locks. No I/O.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
-use crate::{
-    operator::report::{Finding, Product, ServerReport, Severity, Topic},
-    operator_error::OperatorError,
-    statement::facts::{Facts, Variables},
+use super::{
+    error::OperatorError,
+    report::{Finding, Product, ServerReport, Severity, Topic},
+    sql::facts::{Facts, Variables},
 };
 
 /// A section may compute for this long without touching its connection.
@@ -386,6 +389,3 @@ fn version_number(version: &str) -> [u32; 3] {
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
-
-#[cfg(test)]
-mod tests;

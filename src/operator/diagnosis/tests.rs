@@ -1,7 +1,7 @@
 //! What can't be run here: other products, old versions, proxies. The rest is tested on real servers (`tests/operator`).
 
 use super::*;
-use crate::statement::facts::Member;
+use crate::operator::sql::facts::Member;
 
 /// A server about which there is nothing to say but that it is sound.
 fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {

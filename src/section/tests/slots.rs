@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::{family::FamilyKind, slots::Slots};
+use crate::name::{family::FamilyKind, slots::Slots};
 
 pub(super) const NAME: &str = "f";
 const NAMES: &[&str] = &["f:permit#wait", "f:permit#1", "f:permit#2"];

@@ -1,0 +1,161 @@
+//! The last fencing token of each lock: the table `named_lock_fences`, as this crate's migration makes it.
+
+use diesel::{
+    mysql::Mysql,
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
+    result::QueryResult,
+    sql_types::{BigInt, Binary, Bool, Nullable, Unsigned},
+};
+
+use crate::{
+    driver::{
+        Driver,
+        retry::{Failed, Unless, again, pauses},
+        transaction::{commit, commit_first},
+    },
+    name::LockName,
+    statement::{Statement, cached, not_cached, push_name, push_table},
+};
+
+/// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information Functions").
+struct SpendToken<'a> {
+    key: &'a [u8],
+}
+
+/// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same server.
+pub(crate) struct AskToken<'a, const RESET: bool> {
+    lock: &'a LockName,
+}
+
+/// Locks the row, and changes it, because only changes are in conflict between the nodes of a cluster (Galera documentation,
+/// "Certification-Based Replication").
+struct CountCheck<'a> {
+    key: &'a [u8],
+}
+
+pub(crate) struct NewestToken<'a> {
+    key: &'a [u8],
+}
+
+impl QueryFragment<Mysql> for SpendToken<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
+        out.push_bind_param::<Binary, _>(self.key)?;
+        out.push_sql(", LAST_INSERT_ID(1)) ON DUPLICATE KEY UPDATE token = LAST_INSERT_ID(token + 1)");
+        Ok(())
+    }
+}
+
+impl<const RESET: bool> QueryFragment<Mysql> for AskToken<'_, RESET> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        out.push_sql(if RESET { "LAST_INSERT_ID(0)" } else { "LAST_INSERT_ID()" });
+        out.push_sql(", @@autocommit, IS_USED_LOCK(");
+        push_name(&mut out, self.lock)?;
+        out.push_sql(") <=> CONNECTION_ID()");
+        Ok(())
+    }
+}
+
+impl QueryFragment<Mysql> for CountCheck<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        push_table(&mut out, "UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
+        out.push_bind_param::<Binary, _>(self.key)
+    }
+}
+
+impl QueryFragment<Mysql> for NewestToken<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
+        out.push_bind_param::<Binary, _>(self.key)?;
+        // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer (1020).
+        out.push_sql(" LIMIT 1 FOR UPDATE)");
+        Ok(())
+    }
+}
+
+impl<const RESET: bool> Query for AskToken<'_, RESET> {
+    type SqlType = (Unsigned<BigInt>, BigInt, Bool);
+}
+
+impl Query for NewestToken<'_> {
+    type SqlType = Nullable<Unsigned<BigInt>>;
+}
+
+cached!(AskToken<'_, true> => AskToken<'static, true>, AskToken<'_, false> => AskToken<'static, false>);
+not_cached!(SpendToken<'_>, CountCheck<'_>, NewestToken<'_>);
+
+impl<const RESET: bool> Statement for AskToken<'_, RESET>
+where
+    Self: QueryId,
+{
+    type Row = (u64, i64, bool);
+    type Answer = Self::Row;
+
+    fn read(&self, row: Self::Row) -> Self::Answer {
+        row
+    }
+}
+
+impl Statement for NewestToken<'_> {
+    type Row = Option<u64>;
+    type Answer = Self::Row;
+
+    fn is_cached(&self) -> bool {
+        false
+    }
+
+    fn read(&self, row: Self::Row) -> Self::Answer {
+        row
+    }
+}
+
+/// The next token of this lock, committed. A transaction that raw SQL has begun is committed first, so that a failure here undoes nothing
+/// of the application's. MySQL has no variable that tells whether there is one.
+///
+/// Returns `None` unless one session holds the lock and has issued the token.
+///
+/// All statements are sent again if one fails: a token that is spent twice does no harm, and after an error, what
+/// `LAST_INSERT_ID()` says is undefined (MySQL manual, "Information Functions").
+pub(crate) async fn next_token<D: Driver<C>, C>(
+    conn: &mut C,
+    lock: &LockName,
+    key: &[u8],
+) -> Result<Option<u64>, Failed> {
+    commit_first::<D, C>(conn).await?;
+    again!(D, conn, Unless::Undone, spend_token::<D, C>(conn, lock, key).await)
+}
+
+async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
+    // After the reset, a token in the session that holds the lock can only come from this `INSERT`.
+    let (_, _, true) = D::ask(conn, &AskToken::<true> { lock }).await? else { return Ok(None) };
+    D::change(conn, SpendToken { key }).await?;
+    let (token, autocommit, is_held) = D::ask(conn, &AskToken::<false> { lock }).await?;
+    if autocommit == 0 {
+        commit::<D, C>(conn).await?;
+    }
+    Ok((is_held && token > 0).then_some(token))
+}
+
+/// The newest token of this lock, which stays the newest until the transaction around this ends.
+pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> Result<Option<u64>, Failed> {
+    again!(D, conn, Unless::Struck, lock_token::<D, C>(conn, key).await)
+}
+
+/// If `KILL QUERY` strikes one of these, a server may answer without an error that there is no row. So both are repeated before that is
+/// believed. The question comes first, since a change might execute a statement that an async closure has cancelled.
+async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> QueryResult<Option<u64>> {
+    for pause in pauses() {
+        let newest = D::ask(conn, &NewestToken { key }).await?;
+        if newest.is_some() && D::change(conn, CountCheck { key }).await? > 0 {
+            return Ok(newest);
+        }
+        D::pause(pause).await;
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+impl<const RESET: bool> crate::driver::script::Scripted for AskToken<'_, RESET> {}
+
+#[cfg(test)]
+impl crate::driver::script::Scripted for NewestToken<'_> {}

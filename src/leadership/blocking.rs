@@ -1,0 +1,463 @@
+//! Leader election on blocking connections.
+
+use std::{
+    error::Error,
+    fmt,
+    panic::resume_unwind,
+    sync::{
+        Arc, PoisonError,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use log::{debug, warn};
+
+use super::{
+    error::CampaignError,
+    protocol::{PrimaryCheck, STEP_TIMEOUT, lost_before_leading, unanswered},
+    step_down::{Requests, StepDown, warn_of_late},
+};
+#[cfg(feature = "fence")]
+use crate::fence::{self, FencingToken, error::FenceError};
+use crate::{
+    driver::{
+        ANSWER_LIMIT,
+        blocking::{Blocking, ready},
+        status::NamedLockConnection,
+    },
+    error::{NamedLockError, guard::KeepAliveError},
+    lock::{
+        NamedLock,
+        blocking::{guard::NamedLockGuard, keep_alive::WatchedGuard},
+    },
+    name::LockName,
+    section::{ask::describe_holder, log_line::TARGET, outcome::Section},
+    session::{ConnectionId, IdleLimit, SessionInfo},
+    time::Backoff,
+};
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+#[cfg(feature = "fence")]
+type Elected<C> = (NamedLockGuard<C>, Option<FencingToken>);
+
+/// A candidate for a leadership: the process that holds the named lock leads.
+///
+/// One candidate for each process is enough. It holds nothing until [`campaign`](Self::campaign) or [`lead`](Self::lead) is called.
+pub struct LeaderElection<C> {
+    lock: NamedLock,
+    idle_limit: Duration,
+    longest_pause: Duration,
+    waits_for_old_leader: bool,
+    primary: PrimaryCheck,
+    connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
+}
+
+impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
+    /// Creates a candidate. `connect` makes the connection of each attempt: `MysqlConnection::establish`, or a pool's `get`. The
+    /// leader keeps it for as long as it leads.
+    ///
+    /// ```no_run
+    /// # use diesel::{MysqlConnection, r2d2::{ConnectionManager, Pool}};
+    /// # use diesel_named_lock::{NamedLockError, leadership::LeaderElection};
+    /// # fn run(pool: Pool<ConnectionManager<MysqlConnection>>) -> Result<(), NamedLockError> {
+    /// let election = LeaderElection::new("shop:scheduler", move || pool.get())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NamedLockError::InvalidName`] if the name is not valid. Never fails for a [`LockName`].
+    pub fn new<E: Into<BoxError>>(
+        name: impl TryInto<LockName, Error: Into<NamedLockError>>,
+        connect: impl Fn() -> Result<C, E> + Send + Sync + 'static,
+    ) -> Result<Self, NamedLockError> {
+        Ok(Self {
+            lock: NamedLock::new(name)?,
+            idle_limit: Duration::from_secs(15),
+            longest_pause: Duration::from_secs(5),
+            waits_for_old_leader: false,
+            primary: PrimaryCheck::default(),
+            connect: Arc::new(move || connect().map_err(Into::into)),
+        })
+    }
+
+    /// Sets how long a leader that has gone silent keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its session is pinged
+    /// three times as often. A candidate that waits asks anew after each limit, so that no firewall forgets its connection. From 1 second to 365
+    /// days, in whole seconds. For any other value, the campaign returns an error, before any I/O.
+    ///
+    /// Defaults to 15 seconds.
+    #[must_use]
+    pub fn idle_limit(mut self, limit: Duration) -> Self {
+        self.idle_limit = limit;
+        self
+    }
+
+    /// Sets the longest pause between two attempts while they fail. The first pause is 50 ms, each later pause is twice as long, and all
+    /// are shortened by up to a half at random. Less than 50 ms counts as 50 ms.
+    ///
+    /// Defaults to 5 seconds.
+    #[must_use]
+    pub fn longest_pause(mut self, pause: Duration) -> Self {
+        self.longest_pause = pause;
+        self
+    }
+
+    /// Makes a new leader hold the lock for the [idle limit](Self::idle_limit) before its campaign returns. By then,
+    /// [`is_leader`](Leadership::is_leader) is `false` for an old leader whose session was killed, or whose server failed or was demoted.
+    ///
+    /// Every election takes that much longer, on top of its timeout, also after a resignation. No candidate may have a longer idle limit than
+    /// this one. It does not help against an old primary that stays writable, or a leader that was paused after its last `is_leader`.
+    ///
+    /// Off by default.
+    ///
+    /// ```no_run
+    /// # use diesel::{Connection, MysqlConnection};
+    /// # use diesel_named_lock::leadership::LeaderElection;
+    /// let connect = || MysqlConnection::establish("mysql://app@127.0.0.1/shop");
+    /// let election = LeaderElection::new("shop:scheduler", connect)?.wait_for_old_leader();
+    /// # Ok::<_, diesel_named_lock::NamedLockError>(())
+    /// ```
+    #[must_use]
+    pub fn wait_for_old_leader(mut self) -> Self {
+        self.waits_for_old_leader = true;
+        self
+    }
+
+    /// Returns the name of the lock.
+    #[must_use]
+    pub fn name(&self) -> &LockName {
+        &self.lock.names()[0]
+    }
+
+    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once.
+    ///
+    /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
+    /// given up 10 seconds after its answer was due. Both run on a thread, which stays behind until the operating system ends the call.
+    /// Give the candidates a pool, or connections, of their own.
+    ///
+    /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
+    /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a
+    /// timeout of some seconds, in a loop.
+    ///
+    /// # Errors
+    ///
+    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads. Returns an error at
+    /// once if it does not go away by itself, such as [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or
+    /// [`OpenTransaction`](NamedLockError::OpenTransaction).
+    pub fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
+        // Otherwise, that would wait for a connection.
+        IdleLimit::new(self.idle_limit).map_err(NamedLockError::from)?;
+        let start = Instant::now();
+        let mut backoff = Backoff::new(self.longest_pause);
+        loop {
+            let error = match self.attempt(start, timeout) {
+                Ok(leadership) => return Ok(leadership),
+                Err(error) => error,
+            };
+            let left = timeout.saturating_sub(start.elapsed());
+            if left.is_zero() || !error.is_transient() {
+                return Err(error.after(start.elapsed()));
+            }
+            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
+            thread::sleep(backoff.next().min(left));
+        }
+    }
+
+    /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
+    ///
+    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is [`Lost`](NamedLockError::Lost) if this
+    /// process was not the leader until `work` returned.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use diesel::{Connection, MysqlConnection};
+    /// # use diesel_named_lock::leadership::{CampaignError, LeaderElection};
+    /// # fn start_due_jobs() {}
+    /// # fn run(election: LeaderElection<MysqlConnection>) -> Result<(), CampaignError> {
+    /// let led = election.lead(Duration::MAX, |leadership| {
+    ///     while !leadership.stepped_down(Duration::from_secs(1)) {
+    ///         start_due_jobs();
+    ///     }
+    /// })?;
+    /// println!("led for {:?}", led.held);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`campaign`](Self::campaign), and only if `work` has not run.
+    pub fn lead<T>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce(&Leadership<C>) -> T,
+    ) -> Result<Section<T>, CampaignError> {
+        let start = Instant::now();
+        let leadership = self.campaign(timeout)?;
+        let (waited, granted) = (start.elapsed(), Instant::now());
+        let value = work(&leadership);
+        let error = leadership.resign().err();
+        Ok(Section { value, waited, held: granted.elapsed(), error })
+    }
+
+    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Asks on a new
+    /// connection.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
+    pub fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
+        let mut conn = self.connected()?;
+        Ok(ready(describe_holder::<Blocking, C>(&mut conn, self.name())).map_err(NamedLockError::from)?)
+    }
+
+    fn connected(&self) -> Result<C, CampaignError> {
+        (self.connect)().map_err(CampaignError::NoConnection)
+    }
+
+    fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
+        let mut conn = self.within(STEP_TIMEOUT, Self::connected)?;
+        loop {
+            let left = timeout.saturating_sub(start.elapsed());
+            // A firewall may forget a connection that waits in silence for longer.
+            let wait = left.min(self.idle_limit);
+            let acquired = self.within(wait + ANSWER_LIMIT, move |this| {
+                ready(this.primary.run::<Blocking, C>(&mut conn))?;
+                Ok(this.lock.clone().timeout(wait).idle_limit(this.idle_limit).acquire(conn))
+            });
+            match acquired? {
+                Ok(guard) => return self.take_over(guard),
+                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
+                Err(failed) => return Err(failed.error.into()),
+            }
+        }
+    }
+
+    /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after the limit, its
+    /// thread drops the result, which releases any lock.
+    fn within<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        step: impl FnOnce(&Self) -> Result<T, CampaignError> + Send + 'static,
+    ) -> Result<T, CampaignError> {
+        let this =
+            Self { lock: self.lock.clone(), primary: self.primary.clone(), connect: self.connect.clone(), ..*self };
+        let (sender, receiver) = mpsc::sync_channel(0);
+        let thread =
+            thread::Builder::new().name("named-lock-campaign".into()).spawn(move || drop(sender.send(step(&this))));
+        let thread = thread.map_err(|error| CampaignError::NoConnection(error.into()))?;
+        receiver.recv_timeout(limit).unwrap_or_else(|error| match error {
+            RecvTimeoutError::Timeout => Err(unanswered(limit)),
+            RecvTimeoutError::Disconnected => resume_unwind(thread.join().expect_err("only a panic sends nothing")),
+        })
+    }
+
+    fn take_over(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        let leadership = self.within(STEP_TIMEOUT, |this| this.begin(guard))?;
+        if self.waits_for_old_leader && leadership.stepped_down(self.idle_limit) {
+            return Err(lost_before_leading(self.name()));
+        }
+        Ok(leadership)
+    }
+
+    fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
+        if ready(self.primary.run::<Blocking, C>(&mut guard))? {
+            guard.begun_mut().require_primary();
+        }
+        #[cfg(feature = "fence")]
+        let (guard, term) = self.with_term(guard)?;
+        let connection = guard.connection_id().get();
+        // The server's limit in whole seconds is never less than three times this.
+        let interval = Duration::from_secs(self.idle_limit.as_secs()) / 3;
+        let watched = match guard.keep_alive(interval) {
+            // The server's own `wait_timeout` is shorter than the idle limit.
+            Err(KeepAliveError::InvalidInterval { guard, longest: Some(longest), .. }) => guard.keep_alive(longest / 3),
+            watched => watched,
+        };
+        let watched = watched.map_err(|failed| self.not_kept_alive(failed))?;
+        debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
+        Ok(Leadership::new(
+            watched,
+            #[cfg(feature = "fence")]
+            term,
+        ))
+    }
+
+    fn not_kept_alive(&self, failed: KeepAliveError<NamedLockGuard<C>>) -> NamedLockError {
+        let source = match failed {
+            KeepAliveError::Database { source, .. } => source,
+            KeepAliveError::InvalidInterval { .. } => unreachable!("a third of the session's `wait_timeout`"),
+        };
+        NamedLockError::Broken { name: self.name().clone(), source }
+    }
+
+    /// Without a term if there is no table for it.
+    #[cfg(feature = "fence")]
+    fn with_term(&self, mut guard: NamedLockGuard<C>) -> Result<Elected<C>, CampaignError> {
+        match fence::next_token(&mut *guard, self.name()) {
+            Ok(term) => Ok((guard, Some(term))),
+            Err(error @ FenceError::NoTable { .. }) => {
+                debug!(target: TARGET, "leads without a term: {error}");
+                Ok((guard, None))
+            }
+            Err(error) => Err(CampaignError::NoTerm(error)),
+        }
+    }
+}
+
+impl<C> fmt::Debug for LeaderElection<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaderElection")
+            .field("lock", &self.lock)
+            .field("idle_limit", &self.idle_limit)
+            .field("longest_pause", &self.longest_pause)
+            .field("waits_for_old_leader", &self.waits_for_old_leader)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A leadership, until it is lost, [resigned](Self::resign), or dropped.
+///
+/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which answer from memory.
+///
+/// # When it is dropped
+///
+/// It is resigned. If the lock was lost before, that is logged at `warn`, with the time for which the leader continued after the loss was noticed.
+#[must_use = "it is resigned when it is dropped"]
+pub struct Leadership<C: NamedLockConnection> {
+    /// `None` once it is resigned.
+    watched: Option<WatchedGuard<NamedLockGuard<C>>>,
+    requests: Arc<Requests>,
+    elected: Instant,
+    #[cfg(feature = "fence")]
+    term: Option<FencingToken>,
+}
+
+impl<C: NamedLockConnection> Leadership<C> {
+    pub(super) fn new(
+        watched: WatchedGuard<NamedLockGuard<C>>,
+        #[cfg(feature = "fence")] term: Option<FencingToken>,
+    ) -> Self {
+        let requests = Arc::<Requests>::default();
+        let wakes = requests.clone();
+        watched.on_loss(move || {
+            // A thread that is about to wait holds the mutex.
+            drop(wakes.lock());
+            wakes.changed.notify_all();
+        });
+        Self {
+            watched: Some(watched),
+            requests,
+            elected: Instant::now(),
+            #[cfg(feature = "fence")]
+            term,
+        }
+    }
+
+    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost. Once `false`, it
+    /// stays `false`.
+    ///
+    /// `true` may be as old as the last ping. It is never `true` once this session has been silent for the
+    /// [idle limit](super::LeaderElection::idle_limit), after which the server may give the lock to another session.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        !*self.requests.lock() && !self.watched().is_lost()
+    }
+
+    /// Waits for at most `timeout` until this process is no longer the leader. Returns `true` if it is not.
+    pub fn stepped_down(&self, timeout: Duration) -> bool {
+        let start = Instant::now();
+        let mut requested = self.requests.lock();
+        loop {
+            let left = timeout.saturating_sub(start.elapsed());
+            if *requested || self.watched().is_lost() || left.is_zero() {
+                return *requested || self.watched().is_lost();
+            }
+            let left = left.min(self.watched().until_too_silent());
+            requested = self.requests.changed.wait_timeout(requested, left).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Returns a handle with which any thread can ask this leader to step down.
+    #[must_use]
+    pub fn step_down(&self) -> StepDown {
+        StepDown(self.requests.clone())
+    }
+
+    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing token, which
+    /// [`fence::check`](crate::fence::check) refuses once another leader was elected.
+    ///
+    /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
+    #[cfg(feature = "fence")]
+    #[must_use]
+    pub fn term(&self) -> Option<FencingToken> {
+        self.term
+    }
+
+    /// Returns when this leader was elected.
+    #[must_use]
+    pub fn elected(&self) -> Instant {
+        self.elected
+    }
+
+    /// Returns how long ago the last answered ping was sent.
+    #[must_use]
+    pub fn silent_for(&self) -> Duration {
+        self.watched().silent_for()
+    }
+
+    /// Returns the name of the lock.
+    #[must_use]
+    pub fn name(&self) -> &LockName {
+        &self.watched().names()[0]
+    }
+
+    /// Returns the id of the leader's session.
+    #[must_use]
+    pub fn connection_id(&self) -> ConnectionId {
+        self.watched().connection_id()
+    }
+
+    /// Releases the lock and waits for the server's confirmation. Within milliseconds, the server gives the lock to one of the candidates.
+    /// On a network that goes silent, this waits only until the lock counts as lost.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NamedLockError::Lost`] if the lock was lost before, or no confirmation came in time.
+    pub fn resign(mut self) -> Result<(), NamedLockError> {
+        let Some(mut watched) = self.end() else { unreachable!("it is resigned once") };
+        let (name, connection_id) = (watched.names()[0].clone(), watched.connection_id());
+        let released = watched.end(|guard| guard.release().map(drop).map_err(NamedLockError::from));
+        released.unwrap_or(Err(NamedLockError::Lost { name, connection_id, source: None }))
+    }
+
+    fn end(&mut self) -> Option<WatchedGuard<NamedLockGuard<C>>> {
+        let watched = self.watched.take()?;
+        warn_of_late(&watched.names()[0], watched.connection_id(), watched.lost_for());
+        Some(watched)
+    }
+
+    fn watched(&self) -> &WatchedGuard<NamedLockGuard<C>> {
+        self.watched.as_ref().expect("a leadership has its lock until it is resigned")
+    }
+}
+
+impl<C: NamedLockConnection> Drop for Leadership<C> {
+    fn drop(&mut self) {
+        drop(self.end());
+    }
+}
+
+impl<C: NamedLockConnection> fmt::Debug for Leadership<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = f.debug_struct("Leadership");
+        shown.field("watched", &self.watched);
+        #[cfg(feature = "fence")]
+        shown.field("term", &self.term);
+        shown.finish_non_exhaustive()
+    }
+}

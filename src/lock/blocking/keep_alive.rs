@@ -1,0 +1,265 @@
+//! Keeps a session alive, for a guard or during a closure, and notices the loss of its lock.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    ops::DerefMut,
+    panic,
+    sync::{
+        Arc,
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    driver::{
+        blocking::{Blocking, ready},
+        status::{self, NamedLockConnection},
+    },
+    error::{NamedLockError, guard::KeepAliveError},
+    lock::watch::Watch,
+    name::{LockName, names::Names},
+    section::{
+        ask::{longest_idle_time, ping},
+        kill::kill_own,
+    },
+    session::ConnectionId,
+};
+
+/// A guard whose connection is pinged by a thread, so that the lock is kept and its loss is noticed.
+///
+/// Returned by [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). The connection can't be used until
+/// [`into_guard`](Self::into_guard) returns the guard.
+///
+/// A ping asks whether the session holds the lock: one round trip for each name. If `KILL QUERY` strikes it, it is sent again.
+///
+/// # When the lock is lost
+///
+/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](NamedLockError::Lost), even if the
+/// session turns out to live. The loss is noticed
+///
+/// * within one interval, if the session was killed, the server has ended, or the connection was closed;
+/// * after the session's `wait_timeout`, on a network that goes silent: from then on, the server may have given the lock to
+///   another session. [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) shortens it for the time of the guard.
+///
+/// # When it is dropped
+///
+/// The pings stop and the guard is dropped, which releases the lock. On a network that goes silent, this waits only until the lock
+/// counts as lost. The thread drops the guard when the network speaks again.
+///
+/// # What it does not promise
+///
+/// Time is measured by [`Instant`]. So on Linux, a process that was stopped finds out at once that it was silent for too long. After a
+/// whole machine was suspended, only the first ping finds that out.
+#[must_use = "the lock is released when the guard is dropped"]
+pub struct WatchedGuard<G> {
+    watch: Arc<Watch>,
+    names: Names,
+    connection_id: ConnectionId,
+    /// Stops the pings. `None` once they are told to stop.
+    ends: Option<Sender<End<G>>>,
+    thread: Option<JoinHandle<()>>,
+    /// Called at the end of a drop, after which the thread may still wait for the network, with the guard.
+    pub(crate) abandon: Box<dyn Fn() + Send + Sync>,
+}
+
+/// What the thread does with the guard after the last ping.
+type End<G> = Box<dyn FnOnce(G) + Send>;
+
+/// Moves the guard into a thread that pings it, by `still_holds`.
+pub(crate) fn keep_alive<G>(
+    mut guard: G,
+    interval: Duration,
+    (names, connection_id): (Names, ConnectionId),
+    still_holds: fn(&mut G) -> Result<bool, NamedLockError>,
+) -> Result<WatchedGuard<G>, KeepAliveError<G>>
+where
+    G: DerefMut<Target: NamedLockConnection + Sized> + Send + 'static,
+{
+    if interval.is_zero() {
+        return Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest: None });
+    }
+    let start = Instant::now();
+    let longest = match ready(longest_idle_time::<Blocking, _>(&mut *guard)) {
+        Ok(longest) if interval < longest => longest,
+        Ok(longest) => {
+            let (guard, longest) = (guard.into(), Some(longest));
+            return Err(KeepAliveError::InvalidInterval { guard, interval, longest });
+        }
+        Err(source) => return Err(KeepAliveError::Database { guard: guard.into(), source }),
+    };
+    let watch = Arc::new(Watch::new(start, longest, format!("{names} on connection {connection_id}")));
+    let (ends, ended) = mpsc::channel::<End<G>>();
+    let pings = {
+        let watch = watch.clone();
+        move || {
+            let mut end = watch.ping_while(interval, &ended, || still_holds(&mut guard));
+            if watch.is_lost() {
+                status::mark_broken(&mut *guard);
+                // If the ping was only struck, the release could succeed, although the loss was reported.
+                end = end.or_else(|| ended.recv().ok());
+                ready(kill_own::<Blocking, _>(&mut *guard));
+            }
+            if let Some(end) = end {
+                end(guard);
+            }
+        }
+    };
+    let thread = thread::Builder::new().name("named-lock-pings".into()).spawn(pings).expect("a thread for the pings");
+    let (ends, thread, abandon) = (Some(ends), Some(thread), Box::new(|| ()));
+    Ok(WatchedGuard { watch, names, connection_id, ends, thread, abandon })
+}
+
+impl<G> WatchedGuard<G> {
+    /// Returns whether the lock is lost: a ping has failed, or none was answered for as long as the session's `wait_timeout`. Once
+    /// `true`, it stays `true`.
+    ///
+    /// Answers from memory, so `false` may be one interval old.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.watch.is_lost()
+    }
+
+    /// Waits for at most `timeout` until the lock is lost. Returns whether it is lost.
+    pub fn lost(&self, timeout: Duration) -> bool {
+        self.watch.lost(timeout)
+    }
+
+    /// Returns how long ago the last answered ping was sent.
+    #[must_use]
+    pub fn silent_for(&self) -> Duration {
+        self.watch.silent_for()
+    }
+
+    /// Returns for how long the lock has been known to be lost. `None` if it is not lost.
+    #[must_use]
+    pub fn lost_for(&self) -> Option<Duration> {
+        self.watch.lost_for()
+    }
+
+    pub(crate) fn until_too_silent(&self) -> Duration {
+        self.watch.until_too_silent()
+    }
+
+    /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is already lost.
+    /// A second callback replaces one that was not called yet.
+    ///
+    /// It is not called while a ping has no answer, as on a network that goes silent. Use [`lost`](Self::lost) there. A panic of the
+    /// callback is logged at `warn`. The callback may drop this value, but [`into_guard`](Self::into_guard) would wait for ever in it.
+    /// Don't drop this value while you hold a mutex that the callback locks.
+    pub fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {
+        self.watch.on_loss(Box::new(callback));
+    }
+
+    /// Returns the names of the locks.
+    #[must_use]
+    pub fn names(&self) -> &[LockName] {
+        self.names.as_slice()
+    }
+
+    /// Returns the id of the session that acquired the lock.
+    #[must_use]
+    pub fn connection_id(&self) -> ConnectionId {
+        self.connection_id
+    }
+
+    /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
+    ///
+    /// Waits for the answer to a ping that is under way. On a network that goes silent, that lasts until the network speaks again, or the
+    /// operating system gives the connection up.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping. The guard was dropped at that moment.
+    #[must_use = "the lock is released when the guard is dropped"]
+    pub fn into_guard(mut self) -> G
+    where
+        G: Send + 'static,
+    {
+        let guard = self.stop(|guard| guard).recv();
+        guard.unwrap_or_else(|_| match self.thread.take().expect("a thread until now").join() {
+            Err(panic) => panic::resume_unwind(panic),
+            Ok(()) => unreachable!("the thread returns the guard"),
+        })
+    }
+
+    /// Stops the pings, and has the thread `end` the guard. Returns `None` if the lock counts as lost before that is done, or if a hook of the
+    /// application panicked in it.
+    pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
+        let ended = self.stop(end);
+        loop {
+            match ended.recv_timeout(self.watch.until_too_silent()) {
+                Err(RecvTimeoutError::Timeout) if !self.watch.is_lost() => {}
+                ended => return ended.ok(),
+            }
+        }
+    }
+
+    /// The receiver gets what `end` returns, or nothing if the thread panics, which drops the guard.
+    fn stop<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Receiver<T> {
+        let (tells, ended) = mpsc::channel();
+        let end: End<G> = Box::new(move |guard| drop(tells.send(end(guard))));
+        let _ = self.ends.take().expect("pings that were not stopped").send(end);
+        ended
+    }
+}
+
+impl<G> Drop for WatchedGuard<G> {
+    fn drop(&mut self) {
+        if self.ends.is_none() {
+            return;
+        }
+        if self.thread.as_ref().is_some_and(|pings| pings.thread().id() == thread::current().id()) {
+            // The callback on the loss drops it, on the thread that would be awaited here. That thread drops the guard next.
+            self.stop(|_guard| ());
+            return;
+        }
+        let is_panicking = thread::panicking();
+        self.end(move |_guard| {
+            if is_panicking {
+                // Drops the guard as its owner's panic would have done, so that a pool closes the connection.
+                panic::resume_unwind(Box::new(()));
+            }
+        });
+        (self.abandon)();
+    }
+}
+
+impl<G> fmt::Debug for WatchedGuard<G> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchedGuard")
+            .field("names", &self.names())
+            .field("connection_id", &self.connection_id)
+            .field("watch", &self.watch)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Lends the connection to a thread that pings it while `compute` runs on this thread.
+pub(crate) fn keep_alive_while<C, T>(conn: &mut C, interval: Duration, compute: impl FnOnce(&Watch) -> T) -> T
+where
+    C: NamedLockConnection + Send,
+{
+    let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
+    thread::scope(|scope| {
+        // Dropped when `compute` has returned or panicked, which wakes the thread.
+        let (computes, computing) = mpsc::channel::<Infallible>();
+        let watch = &watch;
+        let pings = scope.spawn(move || {
+            watch.ping_while(interval, &computing, || ready(ping::<Blocking, C>(conn)).map(|()| true));
+            if watch.is_lost() {
+                status::mark_broken(conn);
+                // If the ping was only struck, the release could succeed, although the loss was reported. And after `compute`, a
+                // `KILL` is less likely to fail.
+                let _ = computing.recv();
+                ready(kill_own::<Blocking, C>(conn));
+            }
+        });
+        let value = compute(watch);
+        drop(computes);
+        pings.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
+        value
+    })
+}

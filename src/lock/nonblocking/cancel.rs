@@ -1,0 +1,162 @@
+//! What happens to a connection if the future that uses it is dropped.
+
+use std::{
+    ops::DerefMut,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use diesel_async::AsyncMysqlConnection;
+use scopeguard::ScopeGuard;
+use tokio::{runtime::Handle, time::sleep};
+
+use crate::{
+    driver::{
+        nonblocking::close,
+        status::nonblocking::{self as status, NamedLockConnection},
+    },
+    lock::owned::Owned,
+    section::{hold::Hold, log_line},
+};
+
+/// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own: plain, from bb8's `get_owned()` (feature `bb8`), or from deadpool
+/// (feature `deadpool`).
+///
+/// For a manager of your own, implement it: `impl OwnedConnection for MyConnection {}`.
+pub trait OwnedConnection: NamedLockConnection + Send + Sized + 'static {
+    /// Closes the connection without waiting for anything, because the future that used it was dropped. Called from `Drop`, also outside a
+    /// runtime.
+    ///
+    /// Defaults to dropping it, which is right if its pool then closes a connection that is marked broken. Otherwise, take the connection out
+    /// of the pool.
+    fn close(self) {
+        drop(self);
+    }
+}
+
+impl OwnedConnection for AsyncMysqlConnection {}
+
+#[cfg(feature = "bb8")]
+impl<M: bb8::ManageConnection<Connection: NamedLockConnection>> OwnedConnection for bb8::PooledConnection<'static, M> {}
+
+/// deadpool keeps a broken connection until it would hand that connection out.
+#[cfg(feature = "deadpool")]
+impl<M> OwnedConnection for deadpool::managed::Object<M>
+where
+    M: deadpool::managed::Manager<Type: NamedLockConnection> + 'static,
+{
+    fn close(self) {
+        drop(Self::take(self));
+    }
+}
+
+/// A server checks once a second whether the client of a waiting session is still there.
+const LINGER: Duration = Duration::from_millis(1200);
+
+/// Whether the connection is owned or borrowed, and how it is given up.
+pub(crate) trait Connection: DerefMut<Target: NamedLockConnection + Sized> + Send {
+    /// With `lingers`, an owned connection keeps its place in its pool until the server has noticed that it is closed.
+    fn give_up(self, lingers: bool);
+}
+
+/// The caller has the connection, and may keep it.
+impl<C: NamedLockConnection> Connection for &mut C {
+    fn give_up(self, _: bool) {
+        mark_and_close(self);
+    }
+}
+
+impl<C: OwnedConnection> Connection for Owned<C> {
+    fn give_up(mut self, lingers: bool) {
+        mark_and_close(&mut self.0);
+        // Outside a runtime, some pools panic when a connection is dropped.
+        let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| conn.close()))));
+        if lingers && let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move {
+                sleep(LINGER).await;
+                drop(conn);
+            });
+        }
+    }
+}
+
+/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second. If the
+/// connection can't be closed, the server is asked to kill the session after the statement that runs.
+fn mark_and_close<C: NamedLockConnection>(conn: &mut C) {
+    status::mark_broken(conn);
+    if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
+        // A hook of the application has panicked.
+        let silently = || {
+            status::silence(conn);
+            close(conn);
+        };
+        let _ = catch_unwind(AssertUnwindSafe(silently));
+    }
+}
+
+/// A connection in the middle of a section. If this value is dropped, the session is given up: no answer can be awaited, and an outstanding
+/// answer would be taken for the answer to the next statement.
+pub(crate) struct Armed<P: Connection> {
+    /// `None` once it is disarmed.
+    conn: Option<P>,
+    hold: Hold,
+    /// The runtime that it was armed in.
+    runtime: Option<Handle>,
+    lingers: bool,
+}
+
+impl<P: Connection> Armed<P> {
+    pub(crate) fn new(conn: P, hold: Hold) -> Self {
+        Self { conn: Some(conn), hold, runtime: Handle::try_current().ok(), lingers: false }
+    }
+
+    /// If this is dropped during a wait, its pool must not open another session while the server still has this one.
+    pub(crate) fn lingering(mut self) -> Self {
+        self.lingers = true;
+        self
+    }
+
+    pub(crate) fn parts(&mut self) -> (&mut P::Target, &mut Hold) {
+        (&mut **self.conn.as_mut().expect(ARMED), &mut self.hold)
+    }
+
+    pub(crate) fn conn(&self) -> &P::Target {
+        self.conn.as_ref().expect(ARMED)
+    }
+
+    pub(crate) fn hold(&self) -> &Hold {
+        &self.hold
+    }
+
+    /// Disarms it: nothing is in flight any more.
+    pub(crate) fn disarm(mut self) -> P {
+        self.conn.take().expect(ARMED)
+    }
+}
+
+const ARMED: &str = "armed until it is disarmed, which consumes it";
+
+impl<P: Connection> Drop for Armed<P> {
+    fn drop(&mut self) {
+        if let Some(conn) = self.conn.take() {
+            // The pool may have to replace it.
+            let _entered = self.runtime.as_ref().map(Handle::enter);
+            conn.give_up(self.lingers && self.hold.may_be_waiting());
+            log_line::dropped(&self.hold);
+        }
+    }
+}
+
+/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An outstanding answer would be
+/// taken for the next one.
+pub(crate) type Unfinished<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
+
+pub(crate) fn unfinished<C: NamedLockConnection>(conn: &mut C) -> Unfinished<'_, C> {
+    scopeguard::guard(conn, |conn| status::mark_broken(conn))
+}
+
+/// Disarms it: nothing is in flight any more.
+pub(crate) fn finished<C: NamedLockConnection, T>(conn: Unfinished<'_, C>, answer: T) -> T {
+    ScopeGuard::into_inner(conn);
+    answer
+}

@@ -1,0 +1,242 @@
+//! The end of a section: a release, or a hand-off to the next thread.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::{Duration, Instant},
+};
+
+use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
+use log::warn;
+use scopeguard::ScopeGuard;
+
+use super::NamedLockPoolBuilder;
+use crate::{
+    driver::{ANSWER_LIMIT, status::NamedLockConnection},
+    error::NamedLockError,
+    lock::{
+        blocking::section::{Begun, is_held_by, release_kept, was_held},
+        owned::Owned,
+    },
+    name::LockName,
+    pool::protocol::{Chain, HandOffs},
+    queue::{
+        group::{Group, Member},
+        line,
+    },
+    section::{hold::Hold, log_line::TARGET, outcome::Section},
+    session::ConnectionId,
+    statement::holder::ServerRun,
+};
+
+pub(super) type Turn<M> = line::Turn<LockName, Baton<M>>;
+pub(super) type BegunPooled<M> = Begun<Owned<PooledConnection<M>>>;
+
+/// A section that holds its lock. If it is dropped, the lock is released before the turns end.
+pub(super) struct Entered<M>
+where
+    M: ManageConnection,
+    PooledConnection<M>: NamedLockConnection,
+{
+    pub(super) begun: BegunPooled<M>,
+    /// `None` if another thread may acquire such a lock, too.
+    pub(super) turn: Option<Turn<M>>,
+    pub(super) other_turns: Vec<Turn<M>>,
+    pub(super) chain: Chain,
+    /// The hand-offs so far, if the pool confirms in groups.
+    pub(super) proofs: Option<Proofs>,
+    /// Whether the lock can be handed off at all.
+    pub(super) hands_off: bool,
+}
+
+impl<M> Entered<M>
+where
+    M: ManageConnection,
+    PooledConnection<M>: NamedLockConnection,
+{
+    /// From now on, its turns may move between threads.
+    pub(super) fn detach(&self) {
+        self.turn.iter().chain(&self.other_turns).for_each(Turn::<M>::detach);
+    }
+
+    /// Runs the caller's code. If it panics, the section ends first.
+    pub(super) fn run<T>(mut self, work: impl FnOnce(&mut BegunPooled<M>) -> T) -> (Self, T) {
+        match catch_unwind(AssertUnwindSafe(|| work(&mut self.begun))) {
+            Ok(value) => (self, value),
+            Err(panic) => {
+                self.end_after_panic();
+                resume_unwind(panic)
+            }
+        }
+    }
+
+    /// Ends the section. `is_trusted` says whether the lock may be handed off before it is proven to be held, if the pool confirms in groups.
+    pub(super) fn leave<T>(
+        mut self,
+        options: &NamedLockPoolBuilder<M>,
+        names: &[LockName],
+        value: T,
+        is_trusted: bool,
+    ) -> Section<T> {
+        self.expect_end();
+        let hand_offs = &options.hand_offs;
+        let (section, handed_off) = if !self.can_hand_off(hand_offs) {
+            (self.release(value), None)
+        } else if let Some(member) = self.join_group(is_trusted) {
+            let (mut section, handed_off) = self.hand_off(value);
+            section.error = wait_for_proof(&member, &names[0], &options.pool);
+            (section, handed_off)
+        } else if self.is_confirmed(hand_offs.group_confirmation) {
+            self.hand_off(value)
+        } else {
+            (self.release(value), None)
+        };
+        hand_offs.report_end(names, &section, handed_off);
+        section
+    }
+
+    /// If the release hangs on a dead connection, the next thread gets the turn.
+    fn expect_end(&self) {
+        let expiry = Some(Instant::now() + ANSWER_LIMIT);
+        self.turn.iter().chain(&self.other_turns).for_each(|turn| turn.expire_at(expiry));
+    }
+
+    fn can_hand_off(&mut self, hand_offs: &HandOffs) -> bool {
+        let can_pass = || self.turn.as_ref().is_some_and(Turn::<M>::can_pass);
+        self.hands_off && hand_offs.may_follow(self.chain) && can_pass() && self.begun.has_no_transaction()
+    }
+
+    /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof by the other.
+    fn join_group(&self, is_trusted: bool) -> Option<Member<Holder>> {
+        let proofs = self.proofs.as_ref().filter(|proofs| is_trusted && may_join(proofs, self.begun.held()))?;
+        self.turn.as_ref()?.is_only_one().then(|| proofs.join())
+    }
+
+    /// Whether the server says that the lock is held. The first answer starts a group, and each later answer proves the group so far.
+    fn is_confirmed(&mut self, is_grouped: bool) -> bool {
+        match &self.proofs {
+            None if is_grouped => {
+                let session = self.begun.session();
+                self.proofs = self.begun.confirmed_on().map(|server| Proofs::new(Holder { session, server }));
+                self.proofs.is_some()
+            }
+            proofs => {
+                let is_confirmed = self.begun.is_confirmed();
+                proofs.iter().filter(|_| is_confirmed).for_each(Proofs::prove);
+                is_confirmed
+            }
+        }
+    }
+
+    fn release<T>(self, value: T) -> Section<T> {
+        let Self { begun, turn, other_turns, proofs, .. } = self;
+        proofs.iter().for_each(Proofs::expect_release);
+        let (conn, section) = begun.finish(value);
+        proofs.into_iter().for_each(|proofs| proofs.end(was_held(section.error.as_ref())));
+        // Before the turn ends, because the next thread may need this connection.
+        drop(conn);
+        drop((turn, other_turns));
+        section
+    }
+
+    /// Ends the section after a panic of the closure. Nothing panics here again.
+    pub(super) fn end_after_panic(self) {
+        self.expect_end();
+        let Self { begun, turn, other_turns, proofs, .. } = self;
+        proofs.iter().for_each(Proofs::expect_release);
+        let (conn, was_held) = begun.end_after_panic();
+        proofs.into_iter().for_each(|proofs| proofs.end(was_held));
+        drop(conn);
+        drop((turn, other_turns));
+    }
+
+    /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the hand-off.
+    fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
+        let Self { begun, turn, chain, proofs, .. } = self;
+        let (Owned(conn), section, hold) = begun.keep(value);
+        let chain = chain.longer();
+        match turn.expect(HAS_TURN).pass(Held { conn, hold, chain, proofs }.into_baton()) {
+            Ok(()) => (section, Some(chain.hand_offs)),
+            Err((turn, baton)) => {
+                drop(baton);
+                drop(turn);
+                (section, None)
+            }
+        }
+    }
+}
+
+const HAS_TURN: &str = "a lock that is handed off is in its turn";
+
+/// Releases the lock when it is dropped anywhere on its way.
+pub(super) type Baton<M> = ScopeGuard<Held<M>, fn(Held<M>)>;
+
+/// A connection whose session holds the lock: the server has just confirmed that, or it is still to be proven.
+pub(super) struct Held<M: ManageConnection> {
+    pub(super) conn: PooledConnection<M>,
+    pub(super) hold: Hold,
+    pub(super) chain: Chain,
+    pub(super) proofs: Option<Proofs>,
+}
+
+impl<M> Held<M>
+where
+    M: ManageConnection,
+    PooledConnection<M>: NamedLockConnection,
+{
+    pub(super) fn into_baton(self) -> Baton<M> {
+        scopeguard::guard(self, |held| {
+            let Self { mut conn, hold, proofs, .. } = held;
+            proofs.iter().for_each(Proofs::expect_release);
+            let was_held = release_kept(&mut conn, hold);
+            proofs.into_iter().for_each(|proofs| proofs.end(was_held));
+        })
+    }
+}
+
+/// The session that holds the lock, as other sessions of the same server see it.
+pub(super) struct Holder {
+    pub(super) session: ConnectionId,
+    pub(super) server: ServerRun,
+}
+
+pub(super) type Proofs = Group<Holder>;
+
+/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it asks by itself.
+const PATIENCE: Duration = Duration::from_millis(5);
+/// After this, it asks again, if no connection was idle, or the answer decided nothing.
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// One answer for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
+const MOST_UNPROVEN: u32 = 7;
+
+/// Whether a section that took this long can be handed off before its proof.
+pub(super) fn may_join(proofs: &Proofs, held: Duration) -> bool {
+    held < PATIENCE && proofs.unproven() < MOST_UNPROVEN
+}
+
+/// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind it, because any session
+/// may ask for the holder of a lock.
+pub(super) fn wait_for_proof<M>(member: &Member<Holder>, name: &LockName, pool: &Pool<M>) -> Option<NamedLockError>
+where
+    M: ManageConnection,
+    PooledConnection<M>: NamedLockConnection,
+{
+    let Holder { session, server } = member.holder();
+    let mut pause = PATIENCE;
+    loop {
+        match member.wait(Some(Instant::now() + pause)) {
+            Some(true) => return None,
+            Some(false) => {
+                let lost = NamedLockError::Lost { name: name.clone(), connection_id: *session, source: None };
+                warn!(target: TARGET, connection = session.get(); "{lost}");
+                return Some(lost);
+            }
+            None => {}
+        }
+        match pool.try_get().and_then(|mut conn| is_held_by(&mut conn, name, *session, server)) {
+            Some(true) => member.prove(),
+            Some(false) => member.disprove(),
+            None => {}
+        }
+        pause = LONGEST_PAUSE.min(pause * 2);
+    }
+}

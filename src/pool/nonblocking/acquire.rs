@@ -1,0 +1,84 @@
+//! An acquire that outlives its caller.
+//!
+//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is dropped, a task continues
+//! the acquire in the caller's turn, and passes the lock on to the next caller.
+
+use std::{mem, pin::Pin, sync::Arc, time::Duration};
+
+use scopeguard::ScopeGuard;
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout},
+};
+
+use super::{
+    Shared,
+    connection_pool::ConnectionPool,
+    hand_off::{Entered, Rescue, Turn},
+};
+use crate::{
+    driver::ANSWER_LIMIT,
+    lock::{
+        NamedLock,
+        nonblocking::{
+            cancel::Armed,
+            section::{Begun, NotBegun, begin_on},
+        },
+        owned::Owned,
+    },
+    name::slots::Wanted,
+    pool::protocol::Chain,
+    section::{acquire::Request, hold::Hold},
+};
+
+/// How often the task checks whether anybody still wants its lock.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+type Acquired<C> = Result<Begun<Owned<C>>, NotBegun<Owned<C>>>;
+
+/// The turn for the first name, if the section needs one, and those for the other names.
+pub(super) type Turns<P> = (Option<Turn<P>>, Vec<Turn<P>>);
+
+/// Acquires the locks. If this future is dropped, a task takes `turns` and continues.
+pub(super) async fn acquire<P: ConnectionPool>(
+    shared: &Arc<Shared<P>>,
+    conn: P::Connection,
+    lock: &NamedLock,
+    request: Request,
+    turns: &mut Turns<P>,
+) -> Acquired<P::Connection> {
+    let hands_off = shared.hand_offs.are_for(lock, &request);
+    let armed = Armed::new(Owned(conn), Hold::new(lock.locks().clone())).lingering();
+    // A future that has panicked must not be polled again.
+    let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(finish(shared.clone(), lock.clone(), mem::take(turns), hands_off, pending));
+        }
+    });
+    let acquired = pending.as_mut().await;
+    drop(ScopeGuard::into_inner(pending));
+    acquired
+}
+
+async fn finish<P: ConnectionPool>(
+    shared: Arc<Shared<P>>,
+    lock: NamedLock,
+    (turn, other_turns): Turns<P>,
+    hands_off: bool,
+    mut pending: Pin<Box<impl Future<Output = Acquired<P::Connection>>>>,
+) {
+    // A wait for several locks or permits could block a caller who needs only some of them.
+    let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
+    // The connection may be dead, and no caller could cancel this wait.
+    let until = Instant::now() + ANSWER_LIMIT;
+    let begun = loop {
+        match timeout(CHECK_INTERVAL, &mut pending).await {
+            Ok(Ok(begun)) => break begun,
+            Ok(Err(not_begun)) => return drop(not_begun.into_parts()),
+            Err(_) if is_single && Instant::now() < until && shared.queue.waiting(&lock.names()[0]) > 0 => {}
+            Err(_) => return,
+        }
+    };
+    let rescue = Rescue::new(&shared, begun.session(), begun.locks());
+    Entered { begun, rescue, turn, other_turns, chain: Chain::new(), hands_off }.pass_on().await;
+}

@@ -1,0 +1,161 @@
+//! The end of a section: a release, or a hand-off to the next task.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{runtime::Handle, time::timeout};
+
+use super::{Shared, connection_pool::ConnectionPool};
+use crate::{
+    driver::{nonblocking::Nonblocking, status::nonblocking as status},
+    lock::{
+        nonblocking::{
+            cancel::{Armed, OwnedConnection},
+            section::{Begun, Finished},
+        },
+        owned::Owned,
+    },
+    name::{LockName, names::Names},
+    pool::protocol::{Chain, HandOffs},
+    queue::{line, tasks::Tasks},
+    section::{hold::Hold, kill::kill_holder, log_line, outcome::Section},
+    session::ConnectionId,
+};
+
+pub(super) type Turn<P> = line::Turn<LockName, Baton<P>, Tasks>;
+
+/// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is dropped, the connection
+/// is closed.
+pub(super) struct Baton<P: ConnectionPool> {
+    pub(super) armed: Armed<Owned<P::Connection>>,
+    pub(super) chain: Chain,
+}
+
+/// A section that holds its lock. If it is dropped, its session is given up before its turns end: in the order of these fields.
+pub(super) struct Entered<P: ConnectionPool> {
+    pub(super) begun: Begun<Owned<P::Connection>>,
+    pub(super) rescue: Rescue<P>,
+    /// `None` if another task may acquire such a lock, too.
+    pub(super) turn: Option<Turn<P>>,
+    pub(super) other_turns: Vec<Turn<P>>,
+    pub(super) chain: Chain,
+    /// Whether the lock can be handed off at all.
+    pub(super) hands_off: bool,
+}
+
+impl<P: ConnectionPool> Entered<P> {
+    /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure has dropped may have
+    /// left the connection out of step.
+    pub(super) async fn leave<T>(mut self, hand_offs: &HandOffs, names: &[LockName], value: T) -> Section<T> {
+        let can_pass = self.turn.as_ref().is_some_and(Turn::<P>::can_pass);
+        let is_kept = self.hands_off && hand_offs.may_follow(self.chain) && can_pass && {
+            self.begun.has_no_transaction() && self.begun.is_confirmed().await
+        };
+        let (section, handed_off) = if is_kept { self.hand_off(value).await } else { (self.end(value).await, None) };
+        hand_offs.report_end(names, &section, handed_off);
+        section
+    }
+
+    /// Hands off or releases a lock that was just granted to a caller who has gone.
+    pub(super) async fn pass_on(self) {
+        let _ = if self.hands_off { self.hand_off(()).await.0 } else { self.end(()).await };
+    }
+
+    /// Ends the section after a panic of the closure, whose raw SQL may have left a transaction in the session.
+    pub(super) async fn end_after_panic(self) {
+        let close = |mut conn| {
+            status::mark_broken(&mut conn);
+            P::Connection::close(conn);
+        };
+        let _ = self.end_and((), close).await;
+    }
+
+    async fn end<T>(self, value: T) -> Section<T> {
+        self.end_and(value, drop).await
+    }
+
+    async fn end_and<T>(self, value: T, give_back: fn(P::Connection)) -> Section<T> {
+        let Self { begun, mut rescue, turn, other_turns, .. } = self;
+        let Finished { conn: Owned(conn), section, was_killed } = begun.finish(value).await;
+        if !was_killed {
+            rescue.disarm();
+        }
+        // Before the turn ends, because the next task may need this connection.
+        give_back(conn);
+        drop(rescue);
+        drop((turn, other_turns));
+        section
+    }
+
+    /// Hands off the lock to the next task, or releases it if that task has left. Returns the number of the hand-off.
+    async fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
+        let Self { begun, mut rescue, turn, chain, .. } = self;
+        let (section, armed) = begun.keep(value);
+        let chain = chain.longer();
+        match turn.expect(HAS_TURN).pass(Baton { armed, chain }) {
+            Ok(()) => {
+                rescue.disarm();
+                (section, Some(chain.hand_offs))
+            }
+            Err((turn, baton)) => {
+                if !release_kept(baton.armed).await {
+                    rescue.disarm();
+                }
+                drop(rescue);
+                drop(turn);
+                (section, None)
+            }
+        }
+    }
+}
+
+/// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
+async fn release_kept<C: OwnedConnection>(mut armed: Armed<Owned<C>>) -> bool {
+    let (conn, hold) = armed.parts();
+    let released = hold.release::<Nonblocking, C>(conn).await;
+    log_line::kept_in_vain(hold, &released);
+    let was_killed = hold.was_killed();
+    drop(armed.disarm());
+    was_killed
+}
+
+const HAS_TURN: &str = "a lock that is handed off is in its turn";
+
+/// If this value is dropped, the session is killed if it still holds its lock. Otherwise, the server would finish the running statement before
+/// it notices that the connection is closed.
+///
+/// The id comes from the server itself, which is asked whether that session holds the lock. So it can't be another session behind a proxy. It
+/// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
+pub(super) struct Rescue<P: ConnectionPool> {
+    /// `None` once it is disarmed.
+    held: Option<(Arc<Shared<P>>, ConnectionId, Names)>,
+}
+
+impl<P: ConnectionPool> Rescue<P> {
+    pub(super) fn new(shared: &Arc<Shared<P>>, session: ConnectionId, names: &Names) -> Self {
+        Self { held: Some((shared.clone(), session, names.clone())) }
+    }
+
+    pub(super) fn disarm(&mut self) {
+        self.held = None;
+    }
+}
+
+impl<P: ConnectionPool> Drop for Rescue<P> {
+    fn drop(&mut self) {
+        if let (Some((shared, session, names)), Ok(runtime)) = (self.held.take(), Handle::try_current()) {
+            runtime.spawn(async move { kill(&shared.pool, session, names).await });
+        }
+    }
+}
+
+/// How long to wait for a connection.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+async fn kill<P: ConnectionPool>(pool: &P, session: ConnectionId, names: Names) {
+    // A statement that outlasts this ends by itself.
+    let Ok(Ok(conn)) = timeout(PATIENCE, pool.get()).await else { return };
+    let mut armed = Armed::new(Owned(conn), Hold::new(names.clone()));
+    // All of them were acquired by that session.
+    let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
+    drop(armed.disarm());
+}

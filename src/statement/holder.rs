@@ -1,0 +1,266 @@
+//! Which session holds a lock, on which server, and what that session is doing.
+
+use std::time::Duration;
+
+use diesel::{
+    QueryableByName,
+    mysql::Mysql,
+    query_builder::{AstPass, Query, QueryFragment},
+    result::QueryResult,
+    sql_types::{BigInt, Binary, Integer, Nullable, Text, Unsigned},
+};
+
+use super::{Statement, cached, not_cached, push_name};
+use crate::{
+    name::LockName,
+    session::{ConnectionId, SessionInfo},
+};
+
+/// The session that asked, and the one that holds the lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Holding {
+    /// The value of `CONNECTION_ID()`.
+    pub(crate) asker: ConnectionId,
+    pub(crate) holder: Option<ConnectionId>,
+    /// Whether the asker is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
+    pub(crate) in_transaction: Option<bool>,
+}
+
+impl Holding {
+    pub(crate) fn is_free(self) -> bool {
+        self.holder.is_none()
+    }
+
+    pub(crate) fn is_asker(self) -> bool {
+        self.holder == Some(self.asker)
+    }
+}
+
+pub(crate) struct WhoHolds<'a> {
+    pub(crate) name: &'a LockName,
+}
+
+impl QueryFragment<Mysql> for WhoHolds<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        out.push_sql("CONNECTION_ID(), IS_USED_LOCK(");
+        push_name(&mut out, self.name)?;
+        out.push_sql("), 0 /*M! + 1 + @@in_transaction */");
+        Ok(())
+    }
+}
+
+impl Query for WhoHolds<'_> {
+    type SqlType = (Unsigned<BigInt>, Nullable<Unsigned<BigInt>>, Integer);
+}
+
+cached!(WhoHolds<'_> => WhoHolds<'static>);
+
+impl Statement for WhoHolds<'_> {
+    type Row = (u64, Option<u64>, i32);
+    type Answer = Holding;
+
+    fn read(&self, (asker, holder, state): Self::Row) -> Holding {
+        let (asker, holder) = (asker.into(), holder.map(ConnectionId::from));
+        Holding { asker, holder, in_transaction: (state != 0).then_some(state == 2) }
+    }
+}
+
+/// One run of one server process, as it was seen once. After a restart, and on another server, another session may have the same id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ServerRun {
+    /// Port and host.
+    place: Vec<u8>,
+    /// In seconds since 1970, by the server's clock.
+    started: u64,
+    seen: u64,
+}
+
+/// `UUID_SHORT()` has the second of the start above its lowest 24 bits, in both manuals ("Miscellaneous Functions").
+pub(crate) const SERVER_RUN: &str = "CAST(CONCAT_WS(' ', @@port, @@hostname) AS BINARY), (UUID_SHORT() >> 24) & 0xFFFFFFFF, \
+                                     CAST(UNIX_TIMESTAMP(SYSDATE()) AS UNSIGNED)";
+
+pub(crate) type ServerRunSqlType = (Nullable<Binary>, Unsigned<BigInt>, Nullable<Unsigned<BigInt>>);
+pub(crate) type ServerRunRow = (Option<Vec<u8>>, u64, Option<u64>);
+
+impl ServerRun {
+    pub(crate) fn read((place, started, seen): ServerRunRow) -> Self {
+        Self { place: place.unwrap_or_default(), started, seen: seen.unwrap_or_default() }
+    }
+
+    /// Returns whether this is the same run as `before`, which was seen earlier.
+    ///
+    /// Each call of `UUID_SHORT()`, also by an application, adds one to the number, and so now and then one to the second in it. But a server
+    /// that was restarted has a second after the one in which it was seen. The clock may have been set back since the start.
+    pub(crate) fn is_still(&self, before: &Self) -> bool {
+        self.place == before.place && (self.started == before.started || self.started <= before.seen)
+    }
+}
+
+pub(crate) struct HeldOn<'a>(WhoHolds<'a>);
+
+impl<'a> HeldOn<'a> {
+    pub(crate) fn new(name: &'a LockName) -> Self {
+        Self(WhoHolds { name })
+    }
+}
+
+impl QueryFragment<Mysql> for HeldOn<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        self.0.walk_ast(out.reborrow())?;
+        out.push_sql(", ");
+        out.push_sql(SERVER_RUN);
+        Ok(())
+    }
+}
+
+impl Query for HeldOn<'_> {
+    type SqlType = (<WhoHolds<'static> as Query>::SqlType, ServerRunSqlType);
+}
+
+cached!(HeldOn<'_> => HeldOn<'static>);
+
+impl Statement for HeldOn<'_> {
+    type Row = (<WhoHolds<'static> as Statement>::Row, ServerRunRow);
+    type Answer = (Holding, ServerRun);
+
+    fn read(&self, (holding, server): Self::Row) -> Self::Answer {
+        (self.0.read(holding), ServerRun::read(server))
+    }
+}
+
+/// Acquires a lock with a name that no other session uses, and asks for its holder. Safe to ask twice, with the same name.
+pub(crate) struct WhoAmI {
+    name: LockName,
+}
+
+impl WhoAmI {
+    pub(crate) fn new() -> Self {
+        Self { name: LockName::unused("who am i") }
+    }
+}
+
+impl QueryFragment<Mysql> for WhoAmI {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        out.push_sql("GET_LOCK(");
+        push_name(&mut out, &self.name)?;
+        out.push_sql(", 0), IS_USED_LOCK(");
+        push_name(&mut out, &self.name)?;
+        out.push_sql("), RELEASE_LOCK(");
+        push_name(&mut out, &self.name)?;
+        out.push_sql(")");
+        Ok(())
+    }
+}
+
+impl Query for WhoAmI {
+    type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>, Nullable<Integer>);
+}
+
+cached!(WhoAmI => WhoAmI);
+
+impl Statement for WhoAmI {
+    type Row = (Option<i32>, Option<u64>, Option<i32>);
+    type Answer = Option<ConnectionId>;
+
+    fn read(&self, (_, session, released): Self::Row) -> Option<ConnectionId> {
+        session.filter(|_| released == Some(1)).map(ConnectionId::from)
+    }
+}
+
+/// The entry of a session, which is empty if the process list does not show the session.
+#[derive(Debug, Clone, QueryableByName, Default)]
+pub(crate) struct Process {
+    #[diesel(sql_type = Nullable<Text>)]
+    user: Option<String>,
+    #[diesel(sql_type = Nullable<Text>)]
+    host: Option<String>,
+    #[diesel(sql_type = Nullable<Text>)]
+    db: Option<String>,
+    #[diesel(sql_type = Nullable<Text>)]
+    info: Option<String>,
+    #[diesel(sql_type = Nullable<BigInt>)]
+    time: Option<i64>,
+}
+
+impl Process {
+    pub(crate) fn into_holder(self, connection_id: ConnectionId) -> SessionInfo {
+        let state_for = self.time.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
+        SessionInfo {
+            connection_id,
+            user: self.user,
+            host: self.host,
+            database: self.db,
+            statement: self.info,
+            state_for,
+        }
+    }
+}
+
+/// Describes a session as far as the server shows it to this account.
+///
+/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` strikes the question, it is NULL throughout.
+pub(crate) struct DescribeSession {
+    id: u64,
+    list: ProcessList,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ProcessList {
+    /// Of both servers. MySQL answers with an error for as long as any session runs a statement with a character above U+FFFF.
+    InformationSchema,
+    /// Of MySQL only, and empty if its Performance Schema is off.
+    PerformanceSchema,
+}
+
+impl DescribeSession {
+    pub(crate) fn of(session: ConnectionId, list: ProcessList) -> Self {
+        Self { id: session.get(), list }
+    }
+}
+
+impl QueryFragment<Mysql> for DescribeSession {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+        out.push_sql("MAX(USER), MAX(HOST), MAX(DB), MAX(LEFT(INFO, 1024)), MAX(TIME) FROM ");
+        out.push_sql(match self.list {
+            ProcessList::InformationSchema => "information_schema.PROCESSLIST",
+            ProcessList::PerformanceSchema => "performance_schema.processlist",
+        });
+        out.push_sql(" WHERE ID = ");
+        out.push_bind_param::<Unsigned<BigInt>, _>(&self.id)
+    }
+}
+
+impl Query for DescribeSession {
+    type SqlType = (Nullable<Text>, Nullable<Text>, Nullable<Text>, Nullable<Text>, Nullable<BigInt>);
+}
+
+// Cached by its text.
+not_cached!(DescribeSession);
+
+impl Statement for DescribeSession {
+    type Row = (Option<String>, Option<String>, Option<String>, Option<String>, Option<i64>);
+    type Answer = SessionInfo;
+
+    fn read(&self, (user, host, db, info, time): Self::Row) -> SessionInfo {
+        Process { user, host, db, info, time }.into_holder(self.id.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen(started: u64, seen: u64) -> ServerRun {
+        ServerRun::read((Some(b"3306 db".to_vec()), started, Some(seen)))
+    }
+
+    #[test]
+    fn a_server_whose_numbers_were_used_up_is_still_the_same_run_and_one_that_was_restarted_is_not() {
+        let before = seen(1000, 5000);
+        assert!(seen(1000, 5001).is_still(&before));
+        assert!(seen(1003, 6000).is_still(&before));
+        assert!(!seen(5002, 6000).is_still(&before));
+        assert!(seen(9000, 5001).is_still(&seen(9000, 5000)));
+        assert!(!ServerRun::read((Some(b"3307 db".to_vec()), 1000, Some(5001))).is_still(&before));
+    }
+}

@@ -1,0 +1,102 @@
+//! The layers of `src/`, as docs/architecture.md describes them.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// From the lowest. A module imports only from the layers below its own, so there is no cycle.
+const LAYERS: [&[&str]; 9] = [
+    &["name", "session", "time"],
+    &["error", "queue", "statement"],
+    &["driver"],
+    &["section"],
+    &["lock"],
+    &["fence", "job", "migration", "permits", "pool", "quorum"],
+    &["leadership", "operator"],
+    &["deprecated", "docs", "nonblocking"],
+    &["lib"],
+];
+/// An old public path, and the model server of the unit tests.
+const EXCEPTIONS: [&str; 2] = ["deprecated::FenceExt", "driver::script::Scripted"];
+const SQL: [&str; 9] =
+    ["sql_query", "batch_execute", "push_sql", "dsl::sql", "\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"SET ", "\"KILL "];
+
+#[test]
+fn a_module_imports_only_from_lower_layers() {
+    let layer = |module: &str| {
+        LAYERS.iter().position(|layer| layer.contains(&module)).unwrap_or_else(|| panic!("add `{module}` to a layer"))
+    };
+    let mut upward = Vec::new();
+    // In the program, `crate` is the program and not the library.
+    for file in files(Path::new("src")).into_iter().filter(|file| !file.starts_with("src/bin")) {
+        let own = module(&file);
+        for used in code(&file).split("crate::").skip(1).flat_map(paths) {
+            if used[0] != own && layer(&used[0]) >= layer(&own) && !EXCEPTIONS.contains(&&*used.join("::")) {
+                upward.push(format!("{} imports {}", file.display(), used.join("::")));
+            }
+        }
+    }
+    assert!(upward.is_empty(), "{upward:#?}");
+}
+
+#[test]
+fn sql_is_written_only_in_the_modules_for_it() {
+    let is_for_sql = |part: &OsStr| ["driver", "init", "sql", "statement"].iter().any(|name| part == *name);
+    for file in files(Path::new("src")).iter().filter(|file| !file.with_extension("").iter().any(is_for_sql)) {
+        let code = code(file);
+        let sql: Vec<_> = SQL.into_iter().filter(|sql| code.contains(sql)).collect();
+        assert!(sql.is_empty(), "{} has {sql:?}", file.display());
+    }
+}
+
+/// A folder's files of Rust, at any depth.
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let (folders, others): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
+    let rust = others.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "rs"));
+    rust.chain(folders.iter().flat_map(|folder| files(folder))).collect()
+}
+
+/// `time` for `src/time.rs`, `job` for `src/job/due.rs`.
+fn module(file: &Path) -> String {
+    file.iter().nth(1).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned()
+}
+
+/// A file without comments, and so without the examples in its documentation.
+fn code(file: &Path) -> String {
+    let text = fs::read_to_string(file).unwrap();
+    text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+/// The paths with which a text begins: `a::b`, `a::c` and `d` for `{a::{b, c}, d}`.
+fn paths(text: &str) -> Vec<Vec<String>> {
+    let mut paths = Vec::new();
+    read_paths(text, &[], &mut paths);
+    paths
+}
+
+/// Adds what begins here, under `parent`, and returns the text after it.
+fn read_paths<'a>(text: &'a str, parent: &[String], paths: &mut Vec<Vec<String>>) -> &'a str {
+    if let Some(mut list) = text.strip_prefix('{') {
+        loop {
+            list = list.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
+            if let Some(rest) = list.strip_prefix('}') {
+                return rest;
+            }
+            list = read_paths(list, parent, paths);
+            // `as …`
+            list = &list[list.find([',', '}']).expect("the end of a list")..];
+        }
+    }
+    let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()));
+    let path = [parent, &[name.to_owned()]].concat();
+    match rest.strip_prefix("::") {
+        Some(rest) => read_paths(rest, &path, paths),
+        None => {
+            paths.push(path);
+            rest
+        }
+    }
+}
