@@ -29,7 +29,7 @@ use crate::statement::{
 pub(crate) struct Blocking;
 
 impl<C: NamedLockConnection> Driver<C> for Blocking {
-    async fn ask<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
     {
@@ -37,7 +37,7 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
     }
 
     /// The number is read before the cache is emptied, which would overwrite it.
-    async fn ask_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
     where
         Mysql: QueryMetadata<S::SqlType>,
     {

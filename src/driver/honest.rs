@@ -13,7 +13,7 @@ use crate::{
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrAskOnce},
         holder::{DescribeSession, Holding, Process, WhoAmI, WhoHolds},
         release::{self, ReleaseLock},
-        session::{AskTimeouts, ErrorNumber, Leftovers, Ping, ReleaseAllLocks, Timeouts},
+        session::{ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
     },
 };
@@ -113,7 +113,7 @@ scripted! {
     WhoAmI: (self, _server, answer) => Some(OWN), vec![None, Some(OTHER)], [Said::WhoAmI(answer.copied())];
     ErrorNumber: (self, _server, _answer) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
         [Said::Else];
-    AskTimeouts: (self, _server, _answer) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
+    ReadTimeouts: (self, _server, _answer) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
         [Said::Else];
     Ping: (self, _server, _answer) => (), vec![], [Said::Else];
     DescribeSession: (self, _server, _answer) => Process::default().into_holder(OTHER), vec![],

@@ -6,7 +6,7 @@ pub(crate) mod cache;
 pub(crate) mod honest;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
-pub(crate) mod out_of_step;
+pub(crate) mod out_of_sync;
 pub(crate) mod retry;
 #[cfg(test)]
 pub(crate) mod script;
@@ -38,17 +38,17 @@ pub(crate) trait Driver<C> {
     const IS_ASYNC: bool = false;
 
     /// Sends a question and reads its answer. If it fails, what the connection has prepared is dropped.
-    async fn ask<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>;
 
     /// The same, and a failure comes with the server's error number.
-    async fn ask_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
     where
         Self: Sized,
         Mysql: QueryMetadata<S::SqlType>,
     {
-        match Self::ask(conn, statement).await {
+        match Self::query(conn, statement).await {
             Ok(answer) => Ok(answer),
             Err(error) => Err(Failed { number: error_number::<Self, C>(conn, &error).await, error }),
         }

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     ANSWER_LIMIT, Driver,
-    out_of_step::OutOfStep,
+    out_of_sync::OutOfSync,
     status::nonblocking::{self as status, NamedLockConnection},
 };
 use crate::{
@@ -37,7 +37,7 @@ use crate::{
         slots::{Slots, Wanted},
     },
     statement::{
-        NumberedSelect, Statement,
+        SelectWithNonce, Statement,
         acquire::{GetLock, GetLockOrAskOnce},
         hang_up::WithoutTypes,
         holder::WhoHolds,
@@ -50,28 +50,28 @@ use crate::{
 /// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
-/// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfStep).
+/// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfSync).
 pub(crate) struct Nonblocking;
 
 impl<C: NamedLockConnection> Driver<C> for Nonblocking {
     const IS_ASYNC: bool = true;
 
-    async fn ask<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
     {
         let number = next_number();
-        let row = first_row(conn, NumberedSelect { statement, number });
+        let row = first_row(conn, SelectWithNonce { statement, number });
         let answer = in_time(statement.wait(), row).await.and_then(|(answered, row)| match answered == number {
             true => Ok(statement.read(row)),
-            false => Err(OutOfStep::OtherAnswer.into()),
+            false => Err(OutOfSync::OtherAnswer.into()),
         });
-        answer.inspect_err(|error| mark_if_out_of_step(conn, error))
+        answer.inspect_err(|error| mark_if_out_of_sync(conn, error))
     }
 
     async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
         let executed = in_time(Duration::ZERO, conn.execute_returning_count(statement)).await;
-        executed.map(drop).inspect_err(|error| mark_if_out_of_step(conn, error))
+        executed.map(drop).inspect_err(|error| mark_if_out_of_sync(conn, error))
     }
 
     /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
@@ -82,7 +82,7 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
         R: FromSqlRow<Q::SqlType, Mysql>,
         Mysql: QueryMetadata<Q::SqlType>,
     {
-        check_in_step(conn).await?;
+        check_in_sync(conn).await?;
         let mut rows = pin!(conn.load(query).await?);
         let mut read = Vec::new();
         // Read to the end: unread rows would be in the way of the next statement.
@@ -141,8 +141,8 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
     }
 }
 
-fn mark_if_out_of_step<C: NamedLockConnection>(conn: &mut C, error: &Error) {
-    if OutOfStep::is(error) {
+fn mark_if_out_of_sync<C: NamedLockConnection>(conn: &mut C, error: &Error) {
+    if OutOfSync::is(error) {
         status::mark_broken(conn);
     }
 }
@@ -153,13 +153,13 @@ fn next_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-async fn check_in_step<C: NamedLockConnection>(conn: &mut C) -> QueryResult<()> {
-    Nonblocking::ask(conn, &Ping).await
+async fn check_in_sync<C: NamedLockConnection>(conn: &mut C) -> QueryResult<()> {
+    Nonblocking::query(conn, &Ping).await
 }
 
 async fn first_row<C: NamedLockConnection, S: Statement>(
     conn: &mut C,
-    question: NumberedSelect<'_, S>,
+    question: SelectWithNonce<'_, S>,
 ) -> QueryResult<(u64, S::Row)> {
     let mut rows = pin!(conn.load(question).await?);
     let mut answer = Err(Error::NotFound);
@@ -185,7 +185,7 @@ async fn in_time<T>(wait: Duration, answer: impl Future<Output = QueryResult<T>>
             return answer;
         }
     }
-    Err(OutOfStep::Silent.into())
+    Err(OutOfSync::Silent.into())
 }
 
 /// Closes a connection in any state, without waiting.
@@ -253,6 +253,6 @@ mod tests {
             sleep(2 * ANSWER_LIMIT).await;
             Ok(())
         });
-        assert!(OutOfStep::is(&answer.await.unwrap_err()));
+        assert!(OutOfSync::is(&answer.await.unwrap_err()));
     }
 }

@@ -1,6 +1,6 @@
-//! Repeats statements that `KILL QUERY` has struck.
+//! Retries failed statements, and reads the server's error number, which Diesel does not expose.
 
-use std::time::Duration;
+use std::{iter::Map, ops::Range, time::Duration};
 
 use diesel::{
     expression::QueryMetadata,
@@ -9,17 +9,123 @@ use diesel::{
     result::{DatabaseErrorKind, Error, QueryResult},
 };
 
-use super::{Driver, out_of_step::OutOfStep};
+use super::{Driver, out_of_sync::OutOfSync};
 use crate::statement::{
     Statement,
     session::{ErrorNumber, GET_DIAGNOSTICS, NOT_RECORDED},
 };
 
-/// The pauses between the attempts at one statement: 20 attempts within some 20 ms.
+const NEWER_THAN_SNAPSHOT: i32 = 1020;
+const NO_DATABASE: i32 = 1046;
+pub(crate) const UNKNOWN_COLUMN: i32 = 1054;
+const TABLE_ACCESS_DENIED: i32 = 1142;
+const NO_SUCH_TABLE: i32 = 1146;
+pub(crate) const DEADLOCK: i32 = 1213;
+const QUERY_INTERRUPTED: i32 = 1317;
+const CONFLICT_IN_GROUP: i32 = 3101;
+/// A write was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
+pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
+
+/// Evaluates `$attempt` until it succeeds or `$policy` gives up. The policy is a [`RetryOn`] or [`AnyError`].
 ///
-/// `KILL QUERY` may strike several statements in a row, and attempts without a pause are over within 3 ms. A connection
-/// that is gone fails without I/O, and so costs these 20 ms: Diesel does not tell the two apart.
-pub(crate) fn pauses() -> impl Iterator<Item = Duration> {
+/// This is a macro because a closure would make the futures of async callers not `Send`.
+macro_rules! retry {
+    ($driver:ident, $conn:expr, $policy:expr, $attempt:expr) => {{
+        let mut attempts = $crate::driver::retry::Attempts::new();
+        loop {
+            let error = match $attempt {
+                Ok(value) => break Ok(value),
+                Err(error) => error,
+            };
+            match $policy.next_pause::<$driver, _>($conn, &mut attempts, error).await {
+                Ok(pause) => $driver::pause(pause).await,
+                Err(error) => break Err(error),
+            }
+        }
+    }};
+}
+pub(crate) use retry;
+
+/// The errors after which a statement is retried. Each variant includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) enum RetryOn {
+    /// `KILL QUERY` interrupted the statement, and the transaction around it continues.
+    QueryKilled,
+    /// The error number could not be read: that query was interrupted too, or the connection is gone.
+    UnreadableError,
+    /// The session keeps no record of errors. Not for a statement that needs its transaction, which a deadlock may have ended.
+    UnknownError,
+    /// The server rolled back the transaction. Only for a statement that is alone in its transaction.
+    Rollback,
+}
+
+impl RetryOn {
+    pub(crate) async fn next_pause<D: Driver<C>, C>(
+        self,
+        conn: &mut C,
+        attempts: &mut Attempts,
+        error: Error,
+    ) -> Result<Duration, Failed> {
+        let number = error_number::<D, C>(conn, &error).await;
+        D::clear_cache(conn);
+        if number.is_some_and(|number| READ_ONLY.contains(&number)) {
+            // The server may be a demoted primary, and a new connection may reach the new one.
+            D::mark_broken(conn);
+        }
+        let pause = if self.includes(number) { attempts.next_pause(error) } else { Err(error) };
+        pause.map_err(|error| Failed { number, error })
+    }
+
+    fn includes(self, number: Option<i32>) -> bool {
+        self >= match number {
+            Some(QUERY_INTERRUPTED) => Self::QueryKilled,
+            None => Self::UnreadableError,
+            Some(NOT_RECORDED) => Self::UnknownError,
+            Some(NEWER_THAN_SNAPSHOT | DEADLOCK | CONFLICT_IN_GROUP) => Self::Rollback,
+            Some(_) => return false,
+        }
+    }
+}
+
+/// The policy for idempotent statements that never wait: a retry is cheaper than reading the error number.
+struct AnyError;
+
+impl AnyError {
+    #[expect(clippy::extra_unused_type_parameters, reason = "`retry!` calls both policies alike")]
+    async fn next_pause<D, C>(self, _: &mut C, attempts: &mut Attempts, error: Error) -> QueryResult<Duration> {
+        attempts.next_pause(error)
+    }
+}
+
+pub(crate) async fn query_with_retry<D: Driver<C>, C, S: Statement>(
+    conn: &mut C,
+    statement: &S,
+) -> QueryResult<S::Answer>
+where
+    Mysql: QueryMetadata<S::SqlType>,
+{
+    retry!(D, conn, AnyError, D::query(conn, statement).await)
+}
+
+pub(crate) async fn execute_with_retry<D, C, S>(conn: &mut C, statement: S) -> QueryResult<()>
+where
+    D: Driver<C>,
+    S: QueryFragment<Mysql> + QueryId + Copy + 'static,
+{
+    retry!(D, conn, AnyError, D::execute(conn, statement).await.inspect_err(|_| D::clear_cache(conn)))
+}
+
+pub(crate) async fn batch_with_retry<D: Driver<C>, C>(conn: &mut C, sql: &str) -> QueryResult<()> {
+    retry!(D, conn, AnyError, D::batch(conn, sql).await)
+}
+
+type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
+
+/// Returns the pauses between the attempts at one statement: 20 attempts within about 20 ms.
+///
+/// `KILL QUERY` may interrupt several statements in a row, and attempts without a pause are over within 3 ms. A closed connection
+/// also costs these 20 ms, because Diesel does not tell the two apart.
+pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
     const AT_ONCE: u32 = 3;
     const STEP: Duration = Duration::from_micros(150);
@@ -27,207 +133,64 @@ pub(crate) fn pauses() -> impl Iterator<Item = Duration> {
     (1..ATTEMPTS).map(|failed| STEP * failed.saturating_sub(AT_ONCE))
 }
 
-/// The attempts at one statement, which may be sent twice. Each caller has its own loop, because a closure would make the futures of async
-/// callers not `Send`.
-pub(crate) struct Attempts<P> {
+pub(crate) struct Attempts {
     first: Option<Error>,
-    pauses: P,
+    pauses: Pauses,
 }
 
-impl Attempts<()> {
-    pub(crate) fn new() -> Attempts<impl Iterator<Item = Duration>> {
-        Attempts { first: None, pauses: pauses() }
+impl Attempts {
+    pub(crate) fn new() -> Self {
+        Self { first: None, pauses: pauses() }
     }
-}
 
-impl<P: Iterator<Item = Duration>> Attempts<P> {
-    /// Pauses before the next attempt.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first error if this was the last attempt, or the connection is out of step.
-    pub(crate) async fn failed<D: Driver<C>, C>(&mut self, error: Error) -> QueryResult<()> {
-        if OutOfStep::is(&error) {
+    /// After the last attempt, returns the first error, since later ones may be its consequences.
+    fn next_pause(&mut self, error: Error) -> QueryResult<Duration> {
+        if OutOfSync::is(&error) {
             return Err(error);
         }
-        let first = self.first.get_or_insert(error);
-        let Some(pause) = self.pauses.next() else {
-            return Err(std::mem::replace(first, Error::NotFound));
-        };
-        D::pause(pause).await;
-        Ok(())
+        let first = self.first.take().unwrap_or(error);
+        let Some(pause) = self.pauses.next() else { return Err(first) };
+        self.first = Some(first);
+        Ok(pause)
     }
 }
 
-/// Repeats the question until there is an answer.
-pub(crate) async fn ask_again<D: Driver<C>, C, S: Statement>(conn: &mut C, question: &S) -> QueryResult<S::Answer>
-where
-    Mysql: QueryMetadata<S::SqlType>,
-{
-    let mut attempts = Attempts::new();
-    loop {
-        match D::ask(conn, question).await {
-            Err(error) => attempts.failed::<D, C>(error).await?,
-            answer => return answer,
-        }
-    }
-}
-
-/// Repeats a statement without an answer until it succeeds.
-pub(crate) async fn execute_again<D, C, S>(conn: &mut C, statement: S) -> QueryResult<()>
-where
-    D: Driver<C>,
-    S: QueryFragment<Mysql> + QueryId + Copy + 'static,
-{
-    let mut attempts = Attempts::new();
-    while let Err(error) = D::execute(conn, statement).await {
-        D::clear_cache(conn);
-        attempts.failed::<D, C>(error).await?;
-    }
-    Ok(())
-}
-
-/// Repeats text until it succeeds.
-pub(crate) async fn batch_again<D: Driver<C>, C>(conn: &mut C, sql: &str) -> QueryResult<()> {
-    let mut attempts = Attempts::new();
-    while let Err(error) = D::batch(conn, sql).await {
-        attempts.failed::<D, C>(error).await?;
-    }
-    Ok(())
-}
-
-/// A statement that failed for good.
+/// An error with the server's number for it, if that could be read.
 #[derive(Debug)]
 pub(crate) struct Failed {
-    /// The server's number of the last failure, if it could be asked for.
     pub(crate) number: Option<i32>,
     pub(crate) error: Error,
 }
 
 impl Failed {
-    /// Whether there is no database, no such table, or no right to use it. Without any right on a table, a server does not
-    /// tell whether it exists.
+    /// Denied access counts, because a server does not tell whether a table exists to an account without any privilege on it.
     pub(crate) fn is_no_table(&self) -> bool {
-        matches!(self.number, Some(1046 | 1142 | 1146))
+        matches!(self.number, Some(NO_DATABASE | TABLE_ACCESS_DENIED | NO_SUCH_TABLE))
     }
 }
 
-/// After which failures a statement is asked again.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Unless {
-    /// `KILL QUERY` struck the statement, and the transaction around it continues.
-    Struck,
-    /// The same, or the number could not be asked for: it was struck, too, or the connection is gone.
-    Unanswered,
-    /// The same, or the session keeps no record of errors. Not for a statement that needs the transaction around it: a deadlock ends that.
-    Interrupted,
-    /// The same, or the server rolled back the transaction: a deadlock, (1020) a row that is newer than the transaction's snapshot, or (3101) a
-    /// change on another member of its group. Only for a statement that is alone in its transaction.
-    Undone,
-}
-
-impl Unless {
-    fn may_repeat(self, number: Option<i32>) -> bool {
-        match self {
-            Self::Struck => matches!(number, Some(1317)),
-            Self::Unanswered => matches!(number, Some(1317) | None),
-            Self::Interrupted => matches!(number, Some(1317 | NOT_RECORDED) | None),
-            Self::Undone => matches!(number, Some(1020 | DEADLOCK | 1317 | 3101 | NOT_RECORDED) | None),
-        }
-    }
-}
-
-/// The attempts of [`again`].
-pub(crate) struct Retry<P> {
-    unless: Unless,
-    attempts: Attempts<P>,
-}
-
-impl Retry<()> {
-    pub(crate) fn new(unless: Unless) -> Retry<impl Iterator<Item = Duration>> {
-        Retry { unless, attempts: Attempts::new() }
-    }
-}
-
-impl<P: Iterator<Item = Duration>> Retry<P> {
-    /// To be called right after a failure. Pauses before the next attempt.
-    ///
-    /// # Errors
-    ///
-    /// Returns a failure that asking again can't mend; otherwise the first one if this was the last attempt.
-    pub(crate) async fn failed<D: Driver<C>, C>(&mut self, conn: &mut C, error: Error) -> Result<(), Failed> {
-        if OutOfStep::is(&error) {
-            return Err(Failed { number: None, error });
-        }
-        let number = error_number::<D, C>(conn, &error).await;
-        D::clear_cache(conn);
-        if number.is_some_and(|number| READ_ONLY.contains(&number)) {
-            // The server may be a demoted primary, and a new connection may reach the new one.
-            D::mark_broken(conn);
-        }
-        if !self.unless.may_repeat(number) {
-            return Err(Failed { number, error });
-        }
-        self.attempts.failed::<D, C>(error).await.map_err(|error| Failed { number, error })
-    }
-}
-
-/// Asks until there is an answer, or a failure that asking again can't mend, which is a [`Failed`].
-///
-/// Unlike [`ask_again`](crate::driver::retry::ask_again), which repeats after any failure: a wait for a row that was given up after
-/// `innodb_lock_wait_timeout` is not begun again.
-///
-/// No function: its closure would make the futures of async callers not `Send`.
-macro_rules! again {
-    ($driver:ident, $conn:expr, $unless:expr, $attempt:expr) => {{
-        let mut attempts = $crate::driver::retry::Retry::new($unless);
-        loop {
-            match $attempt {
-                Ok(answer) => break Ok(answer),
-                Err(error) => {
-                    if let Err(failed) = attempts.failed::<$driver, _>($conn, error).await {
-                        break Err(failed);
-                    }
-                }
-            }
-        }
-    }};
-}
-pub(crate) use again;
-
-pub(crate) const UNKNOWN_COLUMN: i32 = 1054;
-pub(crate) const DEADLOCK: i32 = 1213;
-/// A write was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
-pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
-
-/// Returns the number of `error`, with which the last statement of this session failed, if the server can still be asked. Call it right after
-/// the failure.
+/// Reads the number of `error` from the server. Call it right after the failure.
 pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -> Option<i32> {
-    // The next answers on this connection are those to earlier statements, which may wait for a lock.
-    if OutOfStep::is(error) {
+    // The next responses belong to earlier statements, which may wait for a lock.
+    if OutOfSync::is(error) {
         return None;
     }
-    // The only one that Diesel tells. A session with `max_error_count = 0` tells none.
+    // Diesel reports a deadlock by itself, even in a session with `max_error_count = 0`.
     if matches!(error, Error::DatabaseError(DatabaseErrorKind::SerializationFailure, _)) {
         return Some(DEADLOCK);
     }
     for get in GET_DIAGNOSTICS {
         D::batch(conn, get).await.ok()?;
     }
-    ask_again::<D, C, _>(conn, &ErrorNumber).await.ok()?
+    query_with_retry::<D, C, _>(conn, &ErrorNumber).await.ok()?
 }
 
 #[cfg(test)]
 mod tests {
-    use diesel::result::DatabaseErrorKind;
 
     use super::*;
-    use crate::driver::{
-        blocking::ready,
-        script::{Play, Script},
-    };
 
-    /// Without a pause, all attempts lie within the time of a few strikes.
+    /// Without a pause, all attempts lie within the time of a few interrupts.
     #[test]
     fn attempts_follow_at_once_at_first_and_then_at_growing_intervals_of_twenty_milliseconds_in_all() {
         let pauses: Vec<_> = pauses().collect();
@@ -242,7 +205,7 @@ mod tests {
     fn the_error_that_is_told_in_the_end_is_the_first() {
         let error = |text: &str| Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new(text.to_owned()));
         let mut attempts = Attempts::new();
-        let mut failed = |text| ready(attempts.failed::<Script, Play>(error(text)));
+        let mut failed = |text| attempts.next_pause(error(text));
         failed("the cause").unwrap();
         let told = std::iter::repeat_with(|| failed("a consequence")).find_map(Result::err);
         assert_eq!(told.expect("the attempts are bounded").to_string(), "the cause");

@@ -234,7 +234,7 @@ fn struck() -> Error {
 pub(crate) struct Script;
 
 impl Driver<Play> for Script {
-    async fn ask<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
     {

@@ -10,7 +10,7 @@ use diesel::{
 
 use super::{
     Driver,
-    retry::{Failed, Unless, again},
+    retry::{Failed, RetryOn, retry},
 };
 
 /// One round trip when warm. A batch takes three: it switches several statements on and off.
@@ -38,12 +38,12 @@ pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Fa
     if D::is_in_test_transaction(conn) {
         return Ok(());
     }
-    again!(D, conn, Unless::Interrupted, D::execute(conn, Commit).await)
+    retry!(D, conn, RetryOn::UnknownError, D::execute(conn, Commit).await)
 }
 
 /// Commits, again if `KILL QUERY` may have struck it.
-pub(crate) async fn commit_again<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
-    again!(D, conn, Unless::Interrupted, commit::<D, C>(conn).await)
+pub(crate) async fn commit_with_retry<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
+    retry!(D, conn, RetryOn::UnknownError, commit::<D, C>(conn).await)
 }
 
 /// Rolls back, but not Diesel's test transaction. Not preparable on MySQL, hence as a batch.

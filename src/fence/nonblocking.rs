@@ -4,7 +4,7 @@ use super::{FenceError, FencingToken, protocol};
 use crate::{
     driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
     error::NamedLockError,
-    lock::nonblocking::cancel::{finished, unfinished},
+    lock::nonblocking::cancel::{finished, poison_on_drop},
     name::LockName,
 };
 
@@ -48,7 +48,7 @@ pub fn next_token<C: NamedLockConnection>(
 ) -> impl Future<Output = Result<FencingToken, FenceError>> + Send {
     let name = name.try_into().map_err(Into::into);
     async move {
-        let (name, mut conn) = (name?, unfinished(conn));
+        let (name, mut conn) = (name?, poison_on_drop(conn));
         let token = protocol::next_token::<Nonblocking, C>(&mut conn, name).await;
         finished(conn, token)
     }
@@ -90,7 +90,7 @@ pub fn check<C: NamedLockConnection>(
 ) -> impl Future<Output = Result<(), FenceError>> + Send {
     let name = name.try_into().map_err(Into::into);
     async move {
-        let (name, mut conn) = (name?, unfinished(conn));
+        let (name, mut conn) = (name?, poison_on_drop(conn));
         let checked = protocol::check::<Nonblocking, C>(&mut conn, name, token).await;
         finished(conn, checked)
     }

@@ -10,7 +10,7 @@ use diesel::{
 use crate::{
     driver::{
         Driver,
-        retry::{Failed, Unless, again, pauses},
+        retry::{Failed, RetryOn, pauses, retry},
         transaction::{commit, commit_first},
     },
     name::LockName,
@@ -23,7 +23,7 @@ struct SpendToken<'a> {
 }
 
 /// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same server.
-pub(crate) struct AskToken<'a, const RESET: bool> {
+pub(crate) struct ReadToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
@@ -46,7 +46,7 @@ impl QueryFragment<Mysql> for SpendToken<'_> {
     }
 }
 
-impl<const RESET: bool> QueryFragment<Mysql> for AskToken<'_, RESET> {
+impl<const RESET: bool> QueryFragment<Mysql> for ReadToken<'_, RESET> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         out.push_sql(if RESET { "LAST_INSERT_ID(0)" } else { "LAST_INSERT_ID()" });
         out.push_sql(", @@autocommit, IS_USED_LOCK(");
@@ -73,7 +73,7 @@ impl QueryFragment<Mysql> for NewestToken<'_> {
     }
 }
 
-impl<const RESET: bool> Query for AskToken<'_, RESET> {
+impl<const RESET: bool> Query for ReadToken<'_, RESET> {
     type SqlType = (Unsigned<BigInt>, BigInt, Bool);
 }
 
@@ -81,10 +81,10 @@ impl Query for NewestToken<'_> {
     type SqlType = Nullable<Unsigned<BigInt>>;
 }
 
-cached!(AskToken<'_, true> => AskToken<'static, true>, AskToken<'_, false> => AskToken<'static, false>);
+cached!(ReadToken<'_, true> => ReadToken<'static, true>, ReadToken<'_, false> => ReadToken<'static, false>);
 not_cached!(SpendToken<'_>, CountCheck<'_>, NewestToken<'_>);
 
-impl<const RESET: bool> Statement for AskToken<'_, RESET>
+impl<const RESET: bool> Statement for ReadToken<'_, RESET>
 where
     Self: QueryId,
 {
@@ -122,14 +122,14 @@ pub(crate) async fn next_token<D: Driver<C>, C>(
     key: &[u8],
 ) -> Result<Option<u64>, Failed> {
     commit_first::<D, C>(conn).await?;
-    again!(D, conn, Unless::Undone, spend_token::<D, C>(conn, lock, key).await)
+    retry!(D, conn, RetryOn::Rollback, spend_token::<D, C>(conn, lock, key).await)
 }
 
 async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
     // After the reset, a token in the session that holds the lock can only come from this `INSERT`.
-    let (_, _, true) = D::ask(conn, &AskToken::<true> { lock }).await? else { return Ok(None) };
+    let (_, _, true) = D::query(conn, &ReadToken::<true> { lock }).await? else { return Ok(None) };
     D::change(conn, SpendToken { key }).await?;
-    let (token, autocommit, is_held) = D::ask(conn, &AskToken::<false> { lock }).await?;
+    let (token, autocommit, is_held) = D::query(conn, &ReadToken::<false> { lock }).await?;
     if autocommit == 0 {
         commit::<D, C>(conn).await?;
     }
@@ -138,14 +138,14 @@ async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8])
 
 /// The newest token of this lock, which stays the newest until the transaction around this ends.
 pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> Result<Option<u64>, Failed> {
-    again!(D, conn, Unless::Struck, lock_token::<D, C>(conn, key).await)
+    retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key).await)
 }
 
 /// If `KILL QUERY` strikes one of these, a server may answer without an error that there is no row. So both are repeated before that is
 /// believed. The question comes first, since a change might execute a statement that an async closure has cancelled.
 async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> QueryResult<Option<u64>> {
     for pause in pauses() {
-        let newest = D::ask(conn, &NewestToken { key }).await?;
+        let newest = D::query(conn, &NewestToken { key }).await?;
         if newest.is_some() && D::change(conn, CountCheck { key }).await? > 0 {
             return Ok(newest);
         }
@@ -155,7 +155,7 @@ async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> QueryResult<Op
 }
 
 #[cfg(test)]
-impl<const RESET: bool> crate::driver::script::Scripted for AskToken<'_, RESET> {}
+impl<const RESET: bool> crate::driver::script::Scripted for ReadToken<'_, RESET> {}
 
 #[cfg(test)]
 impl crate::driver::script::Scripted for NewestToken<'_> {}

@@ -9,8 +9,8 @@ use super::sql::{self, Entry, Rows, Start};
 use crate::{
     driver::{
         Driver,
-        retry::{Failed, Unless, again, pauses},
-        transaction::{commit, commit_again, roll_back},
+        retry::{Failed, RetryOn, pauses, retry},
+        transaction::{commit, commit_with_retry, roll_back},
     },
     name::LockName,
 };
@@ -33,12 +33,12 @@ impl Ledger<'_> {
 
     /// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
     pub(super) async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Entry>, Failed> {
-        again!(D, conn, Unless::Interrupted, sql::read::<D, C>(conn, self.rows()).await)
+        retry!(D, conn, RetryOn::UnknownError, sql::read::<D, C>(conn, self.rows()).await)
     }
 
     /// Reads the ledger as it is now. First commits what raw SQL has begun.
     pub(super) async fn read_current<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Entry>, Failed> {
-        commit_again::<D, C>(conn).await?;
+        commit_with_retry::<D, C>(conn).await?;
         self.read::<D, C>(conn).await
     }
 
@@ -51,7 +51,7 @@ impl Ledger<'_> {
         let host = shortened(&host, HOST_CHARS).as_bytes();
         let start = Start { host, process_id: std::process::id(), runs: next(false), runs_of_key: next(true) };
         let commits = !commit_themselves(entries);
-        again!(D, conn, Unless::Undone, self.write_start::<D, C>(conn, start, commits).await)
+        retry!(D, conn, RetryOn::Rollback, self.write_start::<D, C>(conn, start, commits).await)
     }
 
     async fn write_start<D: Driver<C>, C>(&self, conn: &mut C, start: Start<'_>, commits: bool) -> QueryResult<()> {
@@ -63,7 +63,7 @@ impl Ledger<'_> {
     /// Returns `NotFound` if the last run in the ledger is not of this session.
     pub(super) async fn succeed<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         // Not repeated if the server rolled back the transaction: what the closure wrote would be missing.
-        let written = again!(D, conn, Unless::Unanswered, self.write_end::<D, C>(conn, None).await);
+        let written = retry!(D, conn, RetryOn::UnreadableError, self.write_end::<D, C>(conn, None).await);
         if written.map_err(|failed| failed.error)? == 0 {
             return Err(Error::NotFound);
         }
@@ -71,7 +71,7 @@ impl Ledger<'_> {
         D::clear_cache(conn);
         // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that waits for a backup
         // and is killed.
-        if commit_again::<D, C>(conn).await.is_err() {
+        if commit_with_retry::<D, C>(conn).await.is_err() {
             return Err(first);
         }
         let ended = |entries: Vec<Entry>| {
@@ -89,7 +89,7 @@ impl Ledger<'_> {
         if !entries.iter().any(Entry::is_own) {
             return Err(Error::NotFound);
         }
-        let written = again!(D, conn, Unless::Undone, self.write_failure::<D, C>(conn, error).await);
+        let written = retry!(D, conn, RetryOn::Rollback, self.write_failure::<D, C>(conn, error).await);
         match written.map_err(|failed| failed.error)? {
             0 => Err(Error::NotFound),
             _ => Ok(()),
@@ -117,7 +117,7 @@ impl Ledger<'_> {
 
     /// Lets runs that seem to start in the future, because the clock was set back, count from now on.
     pub(super) async fn count_from_now<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Failed> {
-        again!(D, conn, Unless::Undone, self.write_count_from_now::<D, C>(conn).await)
+        retry!(D, conn, RetryOn::Rollback, self.write_count_from_now::<D, C>(conn).await)
     }
 
     async fn write_count_from_now<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
@@ -127,7 +127,7 @@ impl Ledger<'_> {
 
     /// Ends the transaction that a read begins without autocommit. Its locks would stay otherwise.
     pub(super) async fn end_read<D: Driver<C>, C>(&self, conn: &mut C, entries: &[Entry]) -> Result<(), Failed> {
-        if commit_themselves(entries) { Ok(()) } else { commit_again::<D, C>(conn).await }
+        if commit_themselves(entries) { Ok(()) } else { commit_with_retry::<D, C>(conn).await }
     }
 }
 

@@ -12,8 +12,8 @@ use crate::{
     error::NamedLockError,
     job,
     lock::nonblocking::{
-        cancel::{finished, unfinished},
-        section::{self, Begun},
+        cancel::{finished, poison_on_drop},
+        section::{self, HeldLock},
         work::{AsyncWork, caught},
     },
     name::LockName,
@@ -117,21 +117,21 @@ impl SingletonJob {
         let job = self.0.clone();
         async move {
             job.check()?;
-            let mut looking = unfinished(&mut *conn);
+            let mut looking = poison_on_drop(&mut *conn);
             let look = job.look::<Nonblocking, C>(&mut looking).await;
             let autocommits = match finished(looking, look)? {
                 Look::NotDue(next) => return Ok(JobOutcome::NotDue { next }),
                 Look::Unclear { autocommits } => autocommits,
             };
             let (names, request) = (job.lock.locks().clone(), job.lock.request().map_err(JobError::from)?);
-            let mut begun = match section::begin(conn, names, request).await {
-                Ok(begun) => begun,
-                Err(not_begun) => return Ok(not_run(not_begun.with_holder().await.into_parts().1)?),
+            let mut held_lock = match section::begin(conn, names, request).await {
+                Ok(held_lock) => held_lock,
+                Err(failure) => return Ok(not_run(failure.with_holder().await.into_parts().1)?),
             };
-            let ran = caught(run_begun(&job, &mut begun, autocommits, work)).await;
+            let ran = caught(run_begun(&job, &mut held_lock, autocommits, work)).await;
             // Nothing else would, if the end can't be recorded.
-            begun.roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
-            let section = begun.finish(ran).await.section;
+            held_lock.roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+            let section = held_lock.finish(ran).await.section;
             job.released(section.value.unwrap_or_else(|panic| resume_unwind(panic)), section.error)
         }
     }
@@ -149,7 +149,7 @@ impl SingletonJob {
         conn: &mut C,
     ) -> impl Future<Output = Result<Option<JobStatus>, JobError>> + Send {
         async move {
-            let mut conn = unfinished(conn);
+            let mut conn = poison_on_drop(conn);
             let last_run = self.0.last_run::<Nonblocking, C>(&mut conn).await;
             finished(conn, last_run)
         }
@@ -169,7 +169,7 @@ pub fn read_ledger<C: NamedLockConnection>(
     conn: &mut C,
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let entries = whole_ledger::read_all::<Nonblocking, C>(&mut conn).await;
         finished(conn, entries)
     }
@@ -190,7 +190,7 @@ impl From<SingletonJob> for job::SingletonJob {
 /// Called inside the section over the job's lock.
 async fn run_begun<C, T, E, F>(
     job: &job::SingletonJob,
-    begun: &mut Begun<&mut C>,
+    held_lock: &mut HeldLock<&mut C>,
     autocommits: bool,
     work: F,
 ) -> Result<JobOutcome<T>, E>
@@ -201,22 +201,22 @@ where
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return work(begun.conn()).await.map(JobOutcome::Ran);
+        return work(held_lock.conn()).await.map(JobOutcome::Ran);
     }
-    let past = match job.due::<Nonblocking, C>(begun.conn(), autocommits).await? {
+    let past = match job.due::<Nonblocking, C>(held_lock.conn(), autocommits).await? {
         Due::Now(past) => past,
         Due::At(next) => return Ok(JobOutcome::NotDue { next }),
     };
-    let mut inner = begun.inside();
+    let mut inner = held_lock.inside();
     let worked = match job.start::<Nonblocking, C>(inner.conn(), &past).await {
         Ok(()) => Ok(caught(async { work(inner.conn()).await }).await),
         Err(error) => Err(error),
     };
     let section = inner.finish(worked).await.section;
     match section.value? {
-        Ok(result) => job.end::<Nonblocking, C, T, E>(begun.conn(), result, section.error).await,
+        Ok(result) => job.end::<Nonblocking, C, T, E>(held_lock.conn(), result, section.error).await,
         Err(panic) => {
-            job.fail::<Nonblocking, C>(begun.conn(), text_of_panic(&*panic)).await;
+            job.fail::<Nonblocking, C>(held_lock.conn(), text_of_panic(&*panic)).await;
             resume_unwind(panic)
         }
     }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::driver::{
     Driver,
-    retry::{Failed, Unless, again},
+    retry::{Failed, RetryOn, retry},
 };
 #[cfg(feature = "blocking")]
 use crate::driver::{
@@ -67,7 +67,7 @@ pub fn read_ledger<C: NamedLockConnection>(conn: &mut C) -> Result<Vec<LedgerEnt
 }
 
 pub(crate) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
-    let rows = again!(D, conn, Unless::Interrupted, sql::read_all::<D, C>(conn).await)?;
+    let rows = retry!(D, conn, RetryOn::UnknownError, sql::read_all::<D, C>(conn).await)?;
     let mut entries = Vec::with_capacity(rows.len());
     for (job, row) in rows {
         let (job, key) = (job.0, row.key());

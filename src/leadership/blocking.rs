@@ -266,7 +266,7 @@ impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
 
     fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
         if ready(self.primary.run::<Blocking, C>(&mut guard))? {
-            guard.begun_mut().require_primary();
+            guard.held_lock_mut().require_primary();
         }
         #[cfg(feature = "fence")]
         let (guard, term) = self.with_term(guard)?;
@@ -377,7 +377,7 @@ impl<C: NamedLockConnection> Leadership<C> {
             if *requested || self.watched().is_lost() || left.is_zero() {
                 return *requested || self.watched().is_lost();
             }
-            let left = left.min(self.watched().until_too_silent());
+            let left = left.min(self.watched().time_until_expiry());
             requested = self.requests.changed.wait_timeout(requested, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }

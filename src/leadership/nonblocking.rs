@@ -24,7 +24,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::nonblocking::{
         NamedLock,
-        cancel::{OwnedConnection, finished, unfinished},
+        cancel::{OwnedConnection, finished, poison_on_drop},
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
         work::AsyncWork,
@@ -169,7 +169,7 @@ impl<C: OwnedConnection> LeaderElection<C> {
     /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connected().await?;
-        let mut conn = unfinished(&mut conn);
+        let mut conn = poison_on_drop(&mut conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, self.name()).await;
         Ok(finished(conn, holder).map_err(NamedLockError::from)?)
     }
@@ -184,7 +184,7 @@ impl<C: OwnedConnection> LeaderElection<C> {
     async fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         let mut conn = self.connected().await?;
         loop {
-            let mut checking = unfinished(&mut conn);
+            let mut checking = poison_on_drop(&mut conn);
             let checked = self.primary.run::<Nonblocking, C>(&mut checking).await;
             finished(checking, checked)?;
             let left = timeout.saturating_sub(start.elapsed());

@@ -71,7 +71,7 @@ impl Watch {
             if self.is_lost() || left.is_zero() {
                 return self.is_lost();
             }
-            let left = left.min(self.until_too_silent());
+            let left = left.min(self.time_until_expiry());
             waiting = self.loss.wait_timeout(waiting, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
@@ -89,7 +89,7 @@ impl Watch {
         self.is_lost().then(|| self.lost.get().map(Instant::elapsed)).flatten()
     }
 
-    pub(crate) fn until_too_silent(&self) -> Duration {
+    pub(crate) fn time_until_expiry(&self) -> Duration {
         self.longest_silence.saturating_sub(self.silent_for())
     }
 

@@ -10,7 +10,7 @@ use crate::driver::{
     blocking::{Blocking, ready},
     cache,
     status::NamedLockConnection,
-    transaction::{commit, commit_again},
+    transaction::{commit, commit_with_retry},
 };
 
 /// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record would be lost when the
@@ -22,7 +22,7 @@ impl<C: NamedLockConnection + MigrationHarness<Mysql>> Committing<'_, C> {
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
         let Err(first) = ready(commit::<Blocking, C>(self.0)) else { return Ok(()) };
         cache::clear(self.0);
-        ready(commit_again::<Blocking, C>(self.0)).map_err(|failed| failed.error)?;
+        ready(commit_with_retry::<Blocking, C>(self.0)).map_err(|failed| failed.error)?;
         if self.0.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
     }
 }

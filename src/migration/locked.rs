@@ -19,7 +19,7 @@ use crate::driver::{
     blocking::{Blocking, ready},
     cache,
     status::{self, NamedLockConnection},
-    transaction::commit_again,
+    transaction::commit_with_retry,
 };
 
 /// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the lock.
@@ -31,7 +31,7 @@ pub(super) fn is_up_to_date<C: NamedLockConnection>(conn: &mut C, source: &impl 
         return false;
     };
     // Without autocommit, the query has begun a transaction, which could block the process that migrates.
-    ready(commit_again::<Blocking, C>(conn)).is_ok()
+    ready(commit_with_retry::<Blocking, C>(conn)).is_ok()
         && wanted.iter().all(|migration| applied.contains(&migration.name().version().to_string().into_bytes()))
 }
 

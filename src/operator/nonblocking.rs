@@ -8,7 +8,7 @@ use crate::{
     driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
     lock::nonblocking::{
         NamedLock,
-        cancel::{finished, unfinished},
+        cancel::{finished, poison_on_drop},
     },
     name::LockName,
     section::ask::{describe_holder, who_holds},
@@ -25,7 +25,7 @@ pub fn is_free<C: NamedLockConnection>(
     name: &LockName,
 ) -> impl Future<Output = QueryResult<bool>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let found = who_holds::<Nonblocking, C>(&mut conn, name).await;
         finished(conn, found.map(|found| found.is_free()))
     }
@@ -53,7 +53,7 @@ pub fn holder<C: NamedLockConnection>(
     name: &LockName,
 ) -> impl Future<Output = QueryResult<Option<SessionInfo>>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, name).await;
         finished(conn, holder)
     }
@@ -81,7 +81,7 @@ pub fn holders<C: NamedLockConnection>(
     lock: &NamedLock,
 ) -> impl Future<Output = QueryResult<Vec<SessionInfo>>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let holders = protocol::holders::<Nonblocking, C>(&mut conn, &lock.clone().into()).await;
         finished(conn, holders)
     }
@@ -113,7 +113,7 @@ pub fn named_locks<C: NamedLockConnection>(
     conn: &mut C,
 ) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let locks = protocol::named_locks::<Nonblocking, C>(&mut conn).await;
         finished(conn, locks)
     }
@@ -148,7 +148,7 @@ pub fn break_lock<C: NamedLockConnection>(
     name: &LockName,
 ) -> impl Future<Output = Result<Option<SessionInfo>, OperatorError>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let broken = protocol::break_lock::<Nonblocking, C>(&mut conn, name).await;
         finished(conn, broken)
     }
@@ -167,7 +167,7 @@ pub fn kill_holder<C: NamedLockConnection>(
     connection_id: ConnectionId,
 ) -> impl Future<Output = Result<bool, OperatorError>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let killed = protocol::kill_holder::<Nonblocking, C>(&mut conn, name, connection_id).await;
         finished(conn, killed)
     }
@@ -195,7 +195,7 @@ pub fn kill_holder<C: NamedLockConnection>(
 /// Returns Diesel's error if the server does not answer the simplest of the questions.
 pub fn server_report<C: NamedLockConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
     async move {
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let report = protocol::server_report::<Nonblocking, C>(&mut conn).await;
         finished(conn, report)
     }

@@ -11,7 +11,7 @@ use super::{
     report::ServerReport,
     sql::{
         self, Privilege, facts,
-        named_locks::{Party, parties},
+        named_locks::{LockRow, lock_rows},
     },
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
     let mut unassigned_waiters = Vec::new();
     let mut locks = BTreeMap::new();
-    for Party { name, holds, held_ms, connection_id, process } in parties::<D, C>(conn).await? {
+    for LockRow { name, holds, held_ms, connection_id, process } in lock_rows::<D, C>(conn).await? {
         let session = process.into_holder(connection_id.into());
         let Some(name) = name else {
             unassigned_waiters.push(session);

@@ -27,12 +27,12 @@ pub(crate) struct HandOffs {
 
 /// The hand-offs of a lock since the server granted it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chain {
+pub(crate) struct HandOffCount {
     since: Instant,
     pub(crate) hand_offs: u32,
 }
 
-impl Chain {
+impl HandOffCount {
     /// Starts with the server's grant.
     pub(crate) fn new() -> Self {
         Self { since: Instant::now(), hand_offs: 0 }
@@ -88,8 +88,8 @@ impl HandOffs {
     }
 
     /// Whether the lock may be handed off once more before it is the turn of other processes.
-    pub(crate) fn may_follow(&self, chain: Chain) -> bool {
-        chain.hand_offs < self.max && chain.since.elapsed() < self.max_time
+    pub(crate) fn may_follow(&self, count: HandOffCount) -> bool {
+        count.hand_offs < self.max && count.since.elapsed() < self.max_time
     }
 
     pub(crate) fn report_waited(&self, names: &[LockName], waited: Duration, spent: Waited) {

@@ -15,7 +15,7 @@ use super::{
     error::{NodeReport, NodeState, QuorumError},
     links::Links,
     members::Members,
-    message::{Common, Guard, Said, Task},
+    message::{Common, Guard, Reply, Task},
     node::pool_is_full,
     node_set::NodeSet,
     part::Part,
@@ -169,12 +169,12 @@ where
             let looks = !known.contains(node) && self.chosen() != Some(node);
             let due = Some(Instant::now() + self.nodes.answer_within);
             self.links.ask(node, Task::Lend { looks }, due);
-            let said = self.links.next(due).map(|(_, said)| said);
-            let (guard, found) = match said.or_else(|| self.links.abandon(node)) {
-                Some(Said::Lent(guard, found)) => (guard, found),
+            let reply = self.links.next(due).map(|(_, reply)| reply);
+            let (guard, found) = match reply.or_else(|| self.links.abandon(node)) {
+                Some(Reply::Lent(guard, found)) => (guard, found),
                 other => {
                     let reason = match other {
-                        Some(Said::Failed(NodeState::Failed(reason))) => reason,
+                        Some(Reply::Failed(NodeState::Failed(reason))) => reason,
                         _ => "no answer in time".to_owned(),
                     };
                     self.common.members.lose_node(node, reason);
@@ -269,8 +269,8 @@ where
                 self.parts[node].state = NodeState::Silent;
             }
         }
-        while let Some((node, said)) = self.links.next_due() {
-            if let Said::Described(state) | Said::Failed(state) = said {
+        while let Some((node, reply)) = self.links.next_due() {
+            if let Reply::Described(state) | Reply::Failed(state) = reply {
                 self.parts[node].state = state;
             }
         }
@@ -307,7 +307,7 @@ where
                 step = self.protocol.hear(node, Answer::Out);
                 continue;
             }
-            self.links.ask(node, Task::Carry(order), limit);
+            self.links.ask(node, Task::Execute(order), limit);
         }
         match step {
             Some(step) => step,
@@ -324,9 +324,9 @@ where
             };
             let until = [self.links.due(), look].into_iter().flatten().min();
             let step = match self.links.next(until) {
-                Some((node, said)) => {
+                Some((node, reply)) => {
                     hurries = order == Order::Release;
-                    self.note(node, said)
+                    self.note(node, reply)
                 }
                 None if !self.links.late().is_empty() => self.give_up(self.links.late()),
                 // A connection that waits for the lock can't be told from one whose server is silent, but by other connections.
@@ -345,34 +345,34 @@ where
         }
     }
 
-    fn note(&mut self, node: usize, said: Said<M>) -> Option<Step> {
+    fn note(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
         let part = &mut self.parts[node];
-        let answer = match said {
-            Said::Connected(found) => {
+        let answer = match reply {
+            Reply::Connected(found) => {
                 part.learn(Some(found));
                 Answer::Done
             }
-            Said::Granted => {
+            Reply::Granted => {
                 part.state = NodeState::Held;
                 self.common.members.grant(node);
                 Answer::Done
             }
-            Said::Busy => {
+            Reply::Busy => {
                 part.state = NodeState::Busy;
                 Answer::Busy
             }
-            Said::Released { left_open } => {
+            Reply::Released { left_open } => {
                 // A connection that is marked broken only looked as if a transaction were open.
                 self.left_open = self.left_open.take().filter(|(of, _)| left_open || *of != node);
                 part.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Answer::Done
             }
-            Said::Failed(state) => {
+            Reply::Failed(state) => {
                 part.state = state;
                 self.links.cut(node);
                 Answer::Out
             }
-            Said::Lent(..) | Said::Described(_) => unreachable!("no order was to do that"),
+            Reply::Lent(..) | Reply::Described(_) => unreachable!("no order was to do that"),
         };
         self.protocol.hear(node, answer)
     }
@@ -382,7 +382,7 @@ where
         let mut step = None;
         for node in nodes.iter() {
             step = match self.links.abandon(node) {
-                Some(said) => self.note(node, said),
+                Some(reply) => self.note(node, reply),
                 None => {
                     self.nodes.all[node].mark_down(&NodeState::Silent);
                     self.parts[node].state = NodeState::Silent;

@@ -8,7 +8,7 @@ use super::{
     answers::Late,
     error::NodeState,
     link::Link,
-    message::{Common, Guard, Said, Task},
+    message::{Common, Guard, Reply, Task},
     node::Node,
     node_set::NodeSet,
 };
@@ -123,18 +123,18 @@ where
     }
 
     /// Waits for the next answer. `None`: none is awaited, or one is late.
-    pub(super) fn next_due(&mut self) -> Option<(usize, Said<M>)> {
+    pub(super) fn next_due(&mut self) -> Option<(usize, Reply<M>)> {
         let due = self.due()?;
         self.next(Some(due))
     }
 
     /// Waits for the next answer. `None`: there is none until then.
-    pub(super) fn next(&mut self, until: Option<Instant>) -> Option<(usize, Said<M>)> {
-        let (slot, said) = self.common.answers.next(until)?;
+    pub(super) fn next(&mut self, until: Option<Instant>) -> Option<(usize, Reply<M>)> {
+        let (slot, reply) = self.common.answers.next(until)?;
         let is_its = |linked: &Linked<M>| linked.link.as_ref().is_some_and(|link| link.slot() == slot);
         let node = self.nodes.iter().position(is_its).expect("a link whose answer is awaited stays");
         self.awaited.remove(node);
-        Some((node, said))
+        Some((node, reply))
     }
 }
 
@@ -144,7 +144,7 @@ where
     PooledConnection<M>: NamedLockConnection,
 {
     /// Nobody awaits the node's answer any more. Returns it if it has come at the last moment. Otherwise, the link is cut.
-    pub(super) fn abandon(&mut self, node: usize) -> Option<Said<M>> {
+    pub(super) fn abandon(&mut self, node: usize) -> Option<Reply<M>> {
         self.awaited.remove(node);
         let linked = &mut self.nodes[node];
         let slot = linked.link.as_ref()?.slot();
@@ -155,7 +155,7 @@ where
             linked.node.end_stray();
         }
         match late {
-            Late::Answer(said) => Some(said),
+            Late::Answer(reply) => Some(reply),
             Late::Stray | Late::Gone => {
                 self.common.members.listen_to(node, None);
                 linked.link = None;

@@ -8,7 +8,7 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    admission::Admission, answers::Answers, error::NodeState, members::Members, protocol::Order, sql::Whereabouts,
+    admission::Admission, answers::Answers, error::NodeState, members::Members, protocol::Order, sql::ServerInfo,
 };
 use crate::{
     driver::status::NamedLockConnection,
@@ -27,7 +27,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    Carry(Order),
+    Execute(Order),
     /// Hand over the guard, for the closure, and say where it leads if that is asked.
     Lend {
         looks: bool,
@@ -39,19 +39,19 @@ where
 }
 
 /// The thread's answer.
-pub(super) enum Said<M>
+pub(super) enum Reply<M>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    Connected(Whereabouts),
+    Connected(ServerInfo),
     Granted,
     Busy,
     /// The lock was held until it was released.
     Released {
         left_open: bool,
     },
-    Lent(Box<Guard<M>>, Option<Whereabouts>),
+    Lent(Box<Guard<M>>, Option<ServerInfo>),
     Described(NodeState),
     Failed(NodeState),
 }
@@ -65,7 +65,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    pub(super) answers: Answers<Said<M>>,
+    pub(super) answers: Answers<Reply<M>>,
     pub(super) members: Arc<Members>,
     pub(super) lock: NamedLock,
     pub(super) limit: IdleLimit,

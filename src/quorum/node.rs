@@ -14,7 +14,7 @@ use log::warn;
 
 use super::{
     error::{NodeReport, NodeState},
-    sql::Place,
+    sql::ServerId,
 };
 use crate::{
     driver::{
@@ -38,7 +38,7 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) pool: Pool<M>,
     pub(super) answer_within: Duration,
     /// Where the pool has led from the first connection on.
-    place: OnceLock<Place>,
+    place: OnceLock<ServerId>,
     health: Mutex<Health>,
 }
 
@@ -79,7 +79,7 @@ where
     }
 
     /// Returns where the pool has led before, if that is elsewhere.
-    pub(super) fn moved_from(&self, place: &Place) -> Option<&Place> {
+    pub(super) fn moved_from(&self, place: &ServerId) -> Option<&ServerId> {
         Some(self.place.get_or_init(|| place.clone())).filter(|known| *known != place)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{error::NodeState, sql::Whereabouts};
+use super::{error::NodeState, sql::ServerInfo};
 
 /// How long what a node said about itself is taken for true.
 const KNOWN_FOR: Duration = Duration::from_secs(1);
@@ -10,7 +10,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(1);
 /// What an attempt knows of one node.
 pub(super) struct Part {
     /// Where it leads, once it is connected.
-    pub(super) found: Option<Whereabouts>,
+    pub(super) found: Option<ServerInfo>,
     /// When it was asked for that.
     asked: Instant,
     pub(super) state: NodeState,
@@ -21,7 +21,7 @@ impl Part {
         Self { found: None, asked: Instant::now(), state: NodeState::NotAsked }
     }
 
-    pub(super) fn learn(&mut self, found: Option<Whereabouts>) {
+    pub(super) fn learn(&mut self, found: Option<ServerInfo>) {
         if found.is_some() {
             (self.found, self.asked) = (found, Instant::now());
         }

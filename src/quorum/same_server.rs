@@ -13,11 +13,11 @@ use crate::{
     lock::NamedLock,
     name::LockName,
     section::ask::who_holds,
-    statement::holder::ServerRun,
+    statement::holder::ServerIncarnation,
 };
 
 /// Returns the names of two nodes that are one server. `runs` is what each has said about itself.
-pub(super) fn find_same_server<M>(nodes: &[Arc<Node<M>>], runs: &[Option<&ServerRun>]) -> Option<[String; 2]>
+pub(super) fn find_same_server<M>(nodes: &[Arc<Node<M>>], runs: &[Option<&ServerIncarnation>]) -> Option<[String; 2]>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection + Send + 'static,

@@ -9,16 +9,16 @@ use diesel::{
 
 use crate::statement::{
     Statement, cached,
-    holder::{SERVER_RUN, ServerRun, ServerRunRow, ServerRunSqlType},
-    session::{AskTimeouts, IsReadOnly, Timeouts},
+    holder::{SERVER_INCARNATION, ServerIncarnation, ServerIncarnationRow, ServerIncarnationSqlType},
+    session::{IsReadOnly, ReadTimeouts, Timeouts},
 };
 
 /// The server that a connection leads to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Whereabouts {
+pub(crate) struct ServerInfo {
     /// The same after a restart.
-    pub(crate) place: Place,
-    pub(crate) run: ServerRun,
+    pub(crate) place: ServerId,
+    pub(crate) run: ServerIncarnation,
     /// Whether ordinary accounts can't write there.
     pub(crate) is_read_only: bool,
     pub(crate) timeouts: Timeouts,
@@ -26,42 +26,42 @@ pub(crate) struct Whereabouts {
 
 /// A server's host, port, data folder and ids. Each alone may be the same on two servers: the UUID, too, if the data folder was copied.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Place(pub(crate) String);
+pub(crate) struct ServerId(pub(crate) String);
 
-pub(crate) struct AskWhereabouts;
+pub(crate) struct ReadServerInfo;
 
-impl QueryFragment<Mysql> for AskWhereabouts {
+impl QueryFragment<Mysql> for ReadServerInfo {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         // MariaDB has no such variable, and skips comments of MySQL 5.7 and later ("Comment Syntax", in its manual).
         out.push_sql(
             "CAST(CONCAT(@@hostname, ':', @@port, ' ', @@datadir, ' server_id ', @@server_id \
              /*!80000 , ' ', @@server_uuid */) AS BINARY), ",
         );
-        out.push_sql(SERVER_RUN);
+        out.push_sql(SERVER_INCARNATION);
         out.push_sql(", ");
         IsReadOnly.walk_ast(out.reborrow())?;
         out.push_sql(", ");
-        AskTimeouts.walk_ast(out.reborrow())?;
+        ReadTimeouts.walk_ast(out.reborrow())?;
         Ok(())
     }
 }
 
-impl Query for AskWhereabouts {
-    type SqlType = (Nullable<Binary>, ServerRunSqlType, Nullable<BigInt>, <AskTimeouts as Query>::SqlType);
+impl Query for ReadServerInfo {
+    type SqlType = (Nullable<Binary>, ServerIncarnationSqlType, Nullable<BigInt>, <ReadTimeouts as Query>::SqlType);
 }
 
-cached!(AskWhereabouts => AskWhereabouts);
+cached!(ReadServerInfo => ReadServerInfo);
 
-impl Statement for AskWhereabouts {
-    type Row = (Option<Vec<u8>>, ServerRunRow, Option<i64>, <AskTimeouts as Statement>::Row);
-    type Answer = Whereabouts;
+impl Statement for ReadServerInfo {
+    type Row = (Option<Vec<u8>>, ServerIncarnationRow, Option<i64>, <ReadTimeouts as Statement>::Row);
+    type Answer = ServerInfo;
 
-    fn read(&self, (place, run, read_only, timeouts): Self::Row) -> Whereabouts {
-        let place = Place(String::from_utf8_lossy(&place.unwrap_or_default()).into_owned());
-        let (run, timeouts) = (ServerRun::read(run), AskTimeouts.read(timeouts));
-        Whereabouts { place, run, is_read_only: read_only == Some(1), timeouts }
+    fn read(&self, (place, run, read_only, timeouts): Self::Row) -> ServerInfo {
+        let place = ServerId(String::from_utf8_lossy(&place.unwrap_or_default()).into_owned());
+        let (run, timeouts) = (ServerIncarnation::read(run), ReadTimeouts.read(timeouts));
+        ServerInfo { place, run, is_read_only: read_only == Some(1), timeouts }
     }
 }
 
 #[cfg(test)]
-impl crate::driver::script::Scripted for AskWhereabouts {}
+impl crate::driver::script::Scripted for ReadServerInfo {}

@@ -15,15 +15,15 @@ use log::warn;
 use super::{
     error::{NodeState, no_longer_held, reason},
     members::Voice,
-    message::{Common, Guard, Said, Task},
+    message::{Common, Guard, Reply, Task},
     node::{Node, pool_is_full},
     protocol::Order,
-    sql::AskWhereabouts,
+    sql::ReadServerInfo,
 };
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        retry::ask_again,
+        retry::query_with_retry,
         status::{self, NamedLockConnection},
     },
     error::{NamedLockError, guard::GuardError},
@@ -33,7 +33,7 @@ use crate::{
         log_line::TARGET,
     },
     session::ConnectionId,
-    statement::{holder::ServerRun, session::Timeouts},
+    statement::{holder::ServerIncarnation, session::Timeouts},
     time::Timeout,
 };
 
@@ -57,7 +57,7 @@ where
     /// When the server was last known to be reachable, while the closure has its connection.
     reached: Instant,
     /// The server that the connection leads to.
-    run: Option<ServerRun>,
+    run: Option<ServerIncarnation>,
     /// The session's timeouts before they were shortened.
     timeouts: Option<Timeouts>,
     /// How often the session is asked.
@@ -100,20 +100,20 @@ where
 
     pub(super) fn serve(mut self, tasks: &Receiver<Task<M>>) {
         while let Some(task) = self.next(tasks) {
-            let said = match task {
+            let reply = match task {
                 Task::TakeBack(guard) => {
                     self.take_back(guard);
                     continue;
                 }
                 // Nobody wants it any more.
                 _ if self.common.answers.is_abandoned(self.voice.thread) => return,
-                Task::Carry(order) => self.carry_out(order),
+                Task::Execute(order) => self.carry_out(order),
                 Task::Lend { looks } => self.lend(looks),
-                Task::Describe => Said::Described(self.describe()),
+                Task::Describe => Reply::Described(self.describe()),
             };
-            match self.common.answers.answer(self.voice.thread, said) {
+            match self.common.answers.answer(self.voice.thread, reply) {
                 Ok(()) => {}
-                Err(Said::Lent(guard, _)) => return self.take_back(guard),
+                Err(Reply::Lent(guard, _)) => return self.take_back(guard),
                 Err(_) => return,
             }
         }
@@ -184,7 +184,7 @@ where
             self.connect();
             drop(connecting);
         }
-        if matches!(self.seat, Seat::Connected(_)) && matches!(self.acquire_now(), Said::Granted) {
+        if matches!(self.seat, Seat::Connected(_)) && matches!(self.acquire_now(), Reply::Granted) {
             self.common.members.acquire(self.voice);
         }
     }
@@ -224,7 +224,7 @@ where
         Some(if holds { Ok(()) } else { Err(no_longer_held(session)) })
     }
 
-    fn carry_out(&mut self, order: Order) -> Said<M> {
+    fn carry_out(&mut self, order: Order) -> Reply<M> {
         match order {
             Order::Connect => self.connect(),
             Order::Acquire => self.acquire_now(),
@@ -233,19 +233,19 @@ where
         }
     }
 
-    fn connect(&mut self) -> Said<M> {
+    fn connect(&mut self) -> Reply<M> {
         // The limit of those that wait for this thread includes the questions below.
         let mut conn = match self.node.pool.get_timeout(self.node.answer_within * 9 / 10) {
             Ok(conn) => conn,
             Err(error) => {
                 if self.node.is_exhausted() {
-                    return Said::Failed(pool_is_full());
+                    return Reply::Failed(pool_is_full());
                 }
                 self.node.mark_down(&NodeState::Failed(error.to_string()));
                 return failed(error);
             }
         };
-        let found = match ready(ask_again::<Blocking, _, _>(&mut conn, &AskWhereabouts)) {
+        let found = match ready(query_with_retry::<Blocking, _, _>(&mut conn, &ReadServerInfo)) {
             Ok(found) => found,
             Err(error) => return failed(error),
         };
@@ -265,14 +265,14 @@ where
         self.run = Some(found.run.clone());
         self.asked = Instant::now();
         self.seat = Seat::Connected(conn);
-        Said::Connected(found)
+        Reply::Connected(found)
     }
 
-    fn acquire_now(&mut self) -> Said<M> {
+    fn acquire_now(&mut self) -> Reply<M> {
         self.acquire(Timeout::After(Duration::ZERO))
     }
 
-    fn acquire(&mut self, timeout: Timeout) -> Said<M> {
+    fn acquire(&mut self, timeout: Timeout) -> Reply<M> {
         let Seat::Connected(conn) = std::mem::replace(&mut self.seat, Seat::Empty) else {
             return failed("its connection was lost");
         };
@@ -284,11 +284,11 @@ where
         match acquired {
             Ok(guard) => {
                 self.seat = Seat::Holding(Box::new(guard));
-                Said::Granted
+                Reply::Granted
             }
             Err(refused) if refused.error.is_timeout() => {
                 self.seat = Seat::Connected(refused.conn);
-                Said::Busy
+                Reply::Busy
             }
             Err(refused) => {
                 self.discard(refused.conn);
@@ -297,7 +297,7 @@ where
         }
     }
 
-    fn release(&mut self) -> Said<M> {
+    fn release(&mut self) -> Reply<M> {
         let Seat::Holding(guard) = std::mem::replace(&mut self.seat, Seat::Empty) else {
             return failed("its session was lost");
         };
@@ -311,14 +311,14 @@ where
             }
         };
         self.seat = Seat::Connected(conn);
-        Said::Released { left_open }
+        Reply::Released { left_open }
     }
 
-    fn lend(&mut self, looks: bool) -> Said<M> {
+    fn lend(&mut self, looks: bool) -> Reply<M> {
         let Seat::Holding(mut guard) = std::mem::replace(&mut self.seat, Seat::Empty) else {
             return failed("its session was lost");
         };
-        match looks.then(|| ready(ask_again::<Blocking, _, _>(&mut **guard, &AskWhereabouts))).transpose() {
+        match looks.then(|| ready(query_with_retry::<Blocking, _, _>(&mut **guard, &ReadServerInfo))).transpose() {
             Ok(found) => {
                 // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
                 if let Some(before) = self.timeouts.take() {
@@ -326,7 +326,7 @@ where
                 }
                 self.seat = Seat::Lent(guard.connection_id(), self.asked);
                 (self.is_unanswered, self.reached) = (false, Instant::now());
-                Said::Lent(guard, found)
+                Reply::Lent(guard, found)
             }
             Err(error) => {
                 self.seat = Seat::Holding(guard);
@@ -412,10 +412,10 @@ where
     }
 }
 
-fn failed<M>(reason: impl ToString) -> Said<M>
+fn failed<M>(reason: impl ToString) -> Reply<M>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    Said::Failed(NodeState::Failed(reason.to_string()))
+    Reply::Failed(NodeState::Failed(reason.to_string()))
 }

@@ -13,7 +13,7 @@ use super::{
     waiting::{timed_out, wait_for_lock},
 };
 use crate::{
-    driver::{Driver, out_of_step::OutOfStep},
+    driver::{Driver, out_of_sync::OutOfSync},
     error::NamedLockError,
     name::{
         LockName,
@@ -78,7 +78,7 @@ impl Hold {
     ) -> Result<(), NamedLockError> {
         check::<D, C>(conn, self.names.first())?;
         let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
-        if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfStep::is(source)) {
+        if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
             // Each further query would only wait for its time limit.
             self.kill::<D, C>(conn).await;
             self.in_doubt = false;
@@ -262,7 +262,7 @@ impl Hold {
         };
         let seen_as = found.holder.unwrap_or(found.asker);
         let release = ReleaseLock { name: &name, session: found.asker.get(), seen_as };
-        let source = match D::ask(conn, &release).await {
+        let source = match D::query(conn, &release).await {
             Ok(release::Answer::Released | release::Answer::HeldAgain) => {
                 self.in_doubt = false;
                 let (connection_id, pseudo_thread_id) = (seen_as, found.asker);

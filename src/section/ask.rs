@@ -5,18 +5,18 @@ use std::time::Duration;
 use diesel::result::{Error, QueryResult};
 
 #[cfg(feature = "blocking")]
-use crate::statement::holder::{HeldOn, ServerRun};
+use crate::statement::holder::{HeldOn, ServerIncarnation};
 use crate::{
     driver::{
         Driver,
-        out_of_step::OutOfStep,
-        retry::{Failed, Unless, again, ask_again, batch_again},
+        out_of_sync::OutOfSync,
+        retry::{Failed, RetryOn, batch_with_retry, query_with_retry, retry},
     },
     name::LockName,
     session::{ConnectionId, SessionInfo},
     statement::{
         holder::{DescribeSession, Holding, Process, ProcessList, WhoAmI, WhoHolds},
-        session::{AskTimeouts, FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK},
+        session::{FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK, ReadTimeouts},
     },
 };
 
@@ -26,7 +26,7 @@ use crate::{
 ///
 /// Returns the first error.
 pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
-    batch_again::<D, C>(conn, ROLLBACK).await
+    batch_with_retry::<D, C>(conn, ROLLBACK).await
 }
 
 /// Rolls back after a `COMMIT` that failed, after which diesel-async calls the transaction ended. If the server refused the statement, it is
@@ -44,7 +44,7 @@ pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Optio
     if let Some(is_inside) = told {
         return Ok(is_inside);
     }
-    match again!(D, conn, Unless::Interrupted, D::execute(conn, FailInTransaction).await) {
+    match retry!(D, conn, RetryOn::UnknownError, D::execute(conn, FailInTransaction).await) {
         Ok(()) => Ok(false),
         Err(Failed { number: Some(IN_TRANSACTION | NOT_RECORDED), .. }) => Ok(true),
         Err(failed) => Err(failed.error),
@@ -53,13 +53,16 @@ pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Optio
 
 /// Returns the holder of the lock.
 pub(crate) async fn who_holds<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<Holding> {
-    ask_again::<D, C, _>(conn, &WhoHolds { name }).await
+    query_with_retry::<D, C, _>(conn, &WhoHolds { name }).await
 }
 
 /// Returns the holder of the lock, and the server.
 #[cfg(feature = "blocking")]
-pub(crate) async fn held_on<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<(Holding, ServerRun)> {
-    ask_again::<D, C, _>(conn, &HeldOn::new(name)).await
+pub(crate) async fn held_on<D: Driver<C>, C>(
+    conn: &mut C,
+    name: &LockName,
+) -> QueryResult<(Holding, ServerIncarnation)> {
+    query_with_retry::<D, C, _>(conn, &HeldOn::new(name)).await
 }
 
 /// Returns whether this session holds the lock, whatever its `pseudo_thread_id`.
@@ -80,9 +83,9 @@ pub(crate) async fn describe_holder<D: Driver<C>, C>(
 /// Describes a session as far as the server shows it to this account: at least its id.
 pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> SessionInfo {
     for list in [ProcessList::InformationSchema, ProcessList::PerformanceSchema] {
-        match ask_again::<D, C, _>(conn, &DescribeSession::of(session, list)).await {
+        match query_with_retry::<D, C, _>(conn, &DescribeSession::of(session, list)).await {
             Ok(described) => return described,
-            Err(error) if OutOfStep::is(&error) => break,
+            Err(error) if OutOfSync::is(&error) => break,
             Err(_) => {}
         }
     }
@@ -95,12 +98,12 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
 ///
 /// Returns an error if the session is gone, or was struck at each attempt.
 pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
-    ask_again::<D, C, _>(conn, &Ping).await
+    query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
 /// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error.
 pub(crate) async fn is_primary<D: Driver<C>, C>(conn: &mut C, is_required: bool) -> QueryResult<bool> {
-    match ask_again::<D, C, _>(conn, &IsReadOnly).await? {
+    match query_with_retry::<D, C, _>(conn, &IsReadOnly).await? {
         true if is_required => Err(Error::QueryBuilderError("the server has become read-only".into())),
         is_read_only => Ok(!is_read_only),
     }
@@ -108,10 +111,10 @@ pub(crate) async fn is_primary<D: Driver<C>, C>(conn: &mut C, is_required: bool)
 
 /// Returns how long the server lets this session be idle.
 pub(crate) async fn longest_idle_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Duration> {
-    Ok(Duration::from_secs(ask_again::<D, C, _>(conn, &AskTimeouts).await?.wait))
+    Ok(Duration::from_secs(query_with_retry::<D, C, _>(conn, &ReadTimeouts).await?.wait))
 }
 
 /// Returns the id by which other sessions see this one.
 pub(crate) async fn who_am_i<D: Driver<C>, C>(conn: &mut C) -> QueryResult<ConnectionId> {
-    ask_again::<D, C, _>(conn, &WhoAmI::new()).await?.ok_or(Error::NotFound)
+    query_with_retry::<D, C, _>(conn, &WhoAmI::new()).await?.ok_or(Error::NotFound)
 }

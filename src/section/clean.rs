@@ -4,7 +4,7 @@ use diesel::result::QueryResult;
 
 use super::ask::{is_in_transaction, roll_back_plainly};
 use crate::{
-    driver::{Driver, retry::ask_again},
+    driver::{Driver, retry::query_with_retry},
     session::ConnectionId,
     statement::session::{Leftovers, ReleaseAllLocks},
 };
@@ -26,7 +26,7 @@ pub(crate) struct Cleaned {
 ///
 /// Returns an error if the clean-up was not confirmed. Then it is unknown what was left.
 pub(crate) async fn clean_session<D: Driver<C>, C>(conn: &mut C, keeps_open: bool) -> QueryResult<Cleaned> {
-    let Leftovers { session, locks, in_transaction } = ask_again::<D, C, _>(conn, &ReleaseAllLocks).await?;
+    let Leftovers { session, locks, in_transaction } = query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
     let transaction = !keeps_open && is_in_transaction::<D, C>(conn, in_transaction).await?;
     if transaction {
         roll_back_plainly::<D, C>(conn).await?;

@@ -11,9 +11,9 @@ use super::{
     kill::kill_own,
 };
 #[cfg(feature = "blocking")]
-use crate::statement::holder::ServerRun;
+use crate::statement::holder::ServerIncarnation;
 use crate::{
-    driver::{Driver, retry::ask_again},
+    driver::{Driver, retry::query_with_retry},
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
     session::ConnectionId,
@@ -131,7 +131,7 @@ impl Hold {
 
     /// The same for the first lock. Returns the server that it is held on.
     #[cfg(feature = "blocking")]
-    pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerRun> {
+    pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
         let (found, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;
         self.is_confirmed_by(found).then_some(server)
     }
@@ -146,7 +146,7 @@ impl Hold {
             is_primary::<D, C>(conn, true).await?;
         }
         let names = self.names.as_slice();
-        if names.len() > 1 && ask_again::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
+        if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {
             return Ok(true);
         }
         for name in names {

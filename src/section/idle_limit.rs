@@ -7,10 +7,10 @@ use super::{kill::kill_own, log_line::TARGET};
 use crate::{
     driver::{
         Driver,
-        retry::{ask_again, execute_again},
+        retry::{execute_with_retry, query_with_retry},
     },
     session::IdleLimit,
-    statement::session::{AskTimeouts, SetTimeouts, Timeouts},
+    statement::session::{ReadTimeouts, SetTimeouts, Timeouts},
 };
 
 /// Shortens the session's timeouts, and keeps the previous ones in `before`.
@@ -19,7 +19,7 @@ pub(crate) async fn limit_idle_time<D: Driver<C>, C>(
     limit: IdleLimit,
     before: &mut Option<Timeouts>,
 ) -> QueryResult<()> {
-    let timeouts = ask_again::<D, C, _>(conn, &AskTimeouts).await?;
+    let timeouts = query_with_retry::<D, C, _>(conn, &ReadTimeouts).await?;
     *before = Some(timeouts);
     shorten_timeouts::<D, C>(conn, timeouts, limit).await
 }
@@ -30,12 +30,12 @@ pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
     before: Timeouts,
     limit: IdleLimit,
 ) -> QueryResult<()> {
-    execute_again::<D, C, _>(conn, SetTimeouts(before.at_most(limit.seconds()))).await
+    execute_with_retry::<D, C, _>(conn, SetTimeouts(before.at_most(limit.seconds()))).await
 }
 
 /// Restores the timeouts. Kills the session if that fails, because timeouts so short would surprise the next user of the connection.
 pub(crate) async fn restore_timeouts<D: Driver<C>, C>(conn: &mut C, before: Timeouts) {
-    if execute_again::<D, C, _>(conn, SetTimeouts(before)).await.is_err() {
+    if execute_with_retry::<D, C, _>(conn, SetTimeouts(before)).await.is_err() {
         D::mark_broken(conn);
         kill_own::<D, C>(conn).await;
         warn!(target: TARGET, "a session was killed, since its timeouts could not be restored");

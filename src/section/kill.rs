@@ -8,8 +8,8 @@ use super::ask::who_holds;
 use crate::{
     driver::{
         Driver,
-        out_of_step::OutOfStep,
-        retry::{batch_again, pauses},
+        out_of_sync::OutOfSync,
+        retry::{batch_with_retry, pauses},
     },
     name::LockName,
     session::ConnectionId,
@@ -59,7 +59,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
             return Ok(pause > 0 && killed.is_ok());
         }
         killed = match D::execute(conn, Kill(session)).await {
-            Err(error) if OutOfStep::is(&error) => {
+            Err(error) if OutOfSync::is(&error) => {
                 D::mark_broken(conn);
                 return Err(error);
             }
@@ -78,7 +78,7 @@ async fn kill_without_majority<D: Driver<C>, C>(conn: &mut C, session: Connectio
     let [allow, forbid] = ALLOW_KILL_WITHOUT_MAJORITY;
     let allowed = D::batch(conn, allow).await.is_ok();
     let killed = D::execute(conn, Kill(session)).await;
-    if allowed && batch_again::<D, C>(conn, forbid).await.is_err() {
+    if allowed && batch_with_retry::<D, C>(conn, forbid).await.is_err() {
         D::mark_broken(conn);
     }
     killed

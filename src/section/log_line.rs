@@ -40,7 +40,7 @@ pub(crate) fn kept(hold: &Hold, waited: Duration, held: Duration) {
 }
 
 /// The next section did not come.
-pub(crate) fn kept_in_vain(hold: &Hold, released: &Result<(), NamedLockError>) {
+pub(crate) fn hand_off_unclaimed(hold: &Hold, released: &Result<(), NamedLockError>) {
     let (names, connection) = (hold.names(), hold.session().get());
     match released {
         Ok(()) => debug!(target: TARGET, connection; "released {names} on connection {connection}"),

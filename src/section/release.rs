@@ -15,7 +15,7 @@ use super::{
     log_line::TARGET,
 };
 use crate::{
-    driver::{Driver, out_of_step::OutOfStep, retry::ask_again},
+    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
     error::NamedLockError,
     name::LockName,
     session::ConnectionId,
@@ -145,7 +145,7 @@ impl Hold {
         let (mut answer, struck) = ask_to_release::<D, C, _>(conn, &release).await;
         while let Ok(Answer::HeldAgain) = answer {
             was_released = true;
-            answer = ask_again::<D, C, _>(conn, &release).await;
+            answer = query_with_retry::<D, C, _>(conn, &release).await;
         }
         match answer {
             // The release that was struck may have been the last.
@@ -251,9 +251,9 @@ pub(super) async fn ask_to_release<D: Driver<C>, C, S: Statement>(
 where
     Mysql: QueryMetadata<S::SqlType>,
 {
-    match D::ask(conn, release).await {
-        Err(error) if OutOfStep::is(&error) => (Err(error), None),
-        Err(error) => (ask_again::<D, C, _>(conn, release).await, Some(error)),
+    match D::query(conn, release).await {
+        Err(error) if OutOfSync::is(&error) => (Err(error), None),
+        Err(error) => (query_with_retry::<D, C, _>(conn, release).await, Some(error)),
         answer => (answer, None),
     }
 }

@@ -31,7 +31,7 @@ impl Hold {
     ) -> Result<usize, NamedLockError> {
         self.in_doubt = true;
         let question = GetLocks { names: &self.names.as_slice()[self.held..][..count] };
-        match D::ask_diagnosed(conn, &question).await {
+        match D::query_diagnosed(conn, &question).await {
             Ok((_, Answer::Busy)) => Ok(0),
             Ok((acquired, answer)) => {
                 self.check_answer::<D, C>(conn, answer, deadline).await?;

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     driver::{
         Driver,
-        retry::{Failed, ask_again},
+        retry::{Failed, query_with_retry},
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
@@ -89,7 +89,7 @@ impl Hold {
             (self.was_not_held, self.session) = (true, entered.session);
             // Without a wait, another section that is just passing the turnstile must not look as if no slot were free.
             let Some(pause) = pauses.next().filter(|_| !deadline.waits()) else { break entered };
-            match ask_again::<D, C, _>(conn, &IsAnyFree(slots)).await {
+            match query_with_retry::<D, C, _>(conn, &IsAnyFree(slots)).await {
                 Ok(true) => D::pause(pause).await,
                 Ok(false) => break entered,
                 Err(error) => return Err(explain(slots.turnstile(), deadline, Failed { number: None, error })),
@@ -138,7 +138,7 @@ impl Hold {
             let pause_now = deadline.at_most(pause).as_secs_f64();
             let question = TakeSlot { slots, others: &others, pause: pause_now, is_last };
             let (answer, session) =
-                D::ask_diagnosed(conn, &question).await.map_err(|failed| explain(awaited, deadline, failed))?;
+                D::query_diagnosed(conn, &question).await.map_err(|failed| explain(awaited, deadline, failed))?;
             match answer {
                 Answer::Slot(slot) => {
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
@@ -233,7 +233,7 @@ impl Hold {
         conn: &mut C,
         slots: &Slots,
     ) -> Result<(), NamedLockError> {
-        match ask_again::<D, C, _>(conn, &CountHeld { names: slots.all() }).await {
+        match query_with_retry::<D, C, _>(conn, &CountHeld { names: slots.all() }).await {
             Ok((count, _)) if count <= self.held => Ok(()),
             Ok((_, session)) => Err(already_held(slots, session)),
             Err(source) => {
@@ -249,7 +249,7 @@ impl Hold {
         names: &[LockName],
         session: ConnectionId,
     ) -> QueryResult<Option<usize>> {
-        ask_again::<D, C, _>(conn, &FirstHeld { names, session: session.get() }).await
+        query_with_retry::<D, C, _>(conn, &FirstHeld { names, session: session.get() }).await
     }
 
     /// After a statement with no clear answer, any of the locks may be held.
@@ -275,12 +275,12 @@ impl Hold {
 /// By the smallest statement that has as many attempts.
 async fn ask_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
     match (slots.slots().len(), is_last) {
-        (..=4, true) => D::ask_diagnosed(conn, &Enter::<4, true>(slots)).await,
-        (..=4, false) => D::ask_diagnosed(conn, &Enter::<4, false>(slots)).await,
-        (..=16, true) => D::ask_diagnosed(conn, &Enter::<16, true>(slots)).await,
-        (..=16, false) => D::ask_diagnosed(conn, &Enter::<16, false>(slots)).await,
-        (_, true) => D::ask_diagnosed(conn, &Enter::<64, true>(slots)).await,
-        (_, false) => D::ask_diagnosed(conn, &Enter::<64, false>(slots)).await,
+        (..=4, true) => D::query_diagnosed(conn, &Enter::<4, true>(slots)).await,
+        (..=4, false) => D::query_diagnosed(conn, &Enter::<4, false>(slots)).await,
+        (..=16, true) => D::query_diagnosed(conn, &Enter::<16, true>(slots)).await,
+        (..=16, false) => D::query_diagnosed(conn, &Enter::<16, false>(slots)).await,
+        (_, true) => D::query_diagnosed(conn, &Enter::<64, true>(slots)).await,
+        (_, false) => D::query_diagnosed(conn, &Enter::<64, false>(slots)).await,
     }
 }
 

@@ -6,7 +6,7 @@ use super::ask::holds_lock;
 use crate::{
     driver::{
         Driver,
-        out_of_step::OutOfStep,
+        out_of_sync::OutOfSync,
         retry::{DEADLOCK, Failed},
     },
     error::NamedLockError,
@@ -54,10 +54,12 @@ async fn wait_once<D: Driver<C>, C>(
     wait: Wait,
 ) -> Result<Answer, NamedLockError> {
     let answer = match wait {
-        Wait::Seconds(seconds) => D::ask_diagnosed(conn, &GetLock { name, seconds }).await.map(|answer| (answer, true)),
+        Wait::Seconds(seconds) => {
+            D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|answer| (answer, true))
+        }
         // MySQL asks once first, so that a free lock costs it one round trip, too.
         Wait::Millis(millis) => {
-            D::ask_diagnosed(conn, &GetLockOrAskOnce { name, seconds: f64::from(millis) / 1000.0 }).await
+            D::query_diagnosed(conn, &GetLockOrAskOnce { name, seconds: f64::from(millis) / 1000.0 }).await
         }
     };
     match answer {
@@ -98,10 +100,10 @@ async fn wait_by_hint<D: Driver<C>, C>(
         return Ok(Answer::Busy);
     }
     let seconds = if waits_in_steps::<D, C>(deadline) { ENDLESS_WAIT_STEP } else { millis / 1000 + 1 };
-    D::ask_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
+    D::query_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
         // This statement's own limit. No answer: the lock is in doubt. The longest limit is no timeout, but 49 days.
         Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
-        Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfStep::is(&failed.error) => {
+        Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
             timed_out(name.clone(), deadline)
         }
         _ => explain(name, deadline, failed),
@@ -114,7 +116,7 @@ pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
 pub(super) fn explain(name: &LockName, deadline: Deadline, Failed { number, error: source }: Failed) -> NamedLockError {
     let name = name.clone();
     match number {
-        _ if OutOfStep::is(&source) => NamedLockError::Broken { name, source },
+        _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source },
         Some(DEADLOCK | 3058) => NamedLockError::Deadlock { name, source: Some(source) },
         Some(1317 | 1969 | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
             NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) }

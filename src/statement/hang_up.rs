@@ -6,7 +6,7 @@ use diesel::{
     result::QueryResult,
 };
 
-use super::{NumberedSelect, Statement};
+use super::{SelectWithNonce, Statement};
 
 /// Looks like a question that the connection has prepared, but its parameters have no types.
 ///
@@ -18,13 +18,13 @@ impl<S: Statement> QueryFragment<Mysql> for WithoutTypes<'_, S> {
         // If the connection has not prepared it, nothing may be sent. mysql_async refuses a text with both kinds of placeholders.
         out.push_sql("DO ?, :close_connection");
         let mut parameters = RawBytesBindCollector::new();
-        NumberedSelect { statement: self.0, number: 0 }.collect_binds(&mut parameters, &mut (), &Mysql)?;
+        SelectWithNonce { statement: self.0, number: 0 }.collect_binds(&mut parameters, &mut (), &Mysql)?;
         parameters.metadata.clear();
         out.push_bind_collector_data(&parameters)
     }
 }
 
 impl<S: QueryId> QueryId for WithoutTypes<'_, S> {
-    type QueryId = <NumberedSelect<'static, S> as QueryId>::QueryId;
+    type QueryId = <SelectWithNonce<'static, S> as QueryId>::QueryId;
     const HAS_STATIC_QUERY_ID: bool = true;
 }

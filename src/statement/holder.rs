@@ -67,7 +67,7 @@ impl Statement for WhoHolds<'_> {
 
 /// One run of one server process, as it was seen once. After a restart, and on another server, another session may have the same id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServerRun {
+pub(crate) struct ServerIncarnation {
     /// Port and host.
     place: Vec<u8>,
     /// In seconds since 1970, by the server's clock.
@@ -76,14 +76,14 @@ pub(crate) struct ServerRun {
 }
 
 /// `UUID_SHORT()` has the second of the start above its lowest 24 bits, in both manuals ("Miscellaneous Functions").
-pub(crate) const SERVER_RUN: &str = "CAST(CONCAT_WS(' ', @@port, @@hostname) AS BINARY), (UUID_SHORT() >> 24) & 0xFFFFFFFF, \
+pub(crate) const SERVER_INCARNATION: &str = "CAST(CONCAT_WS(' ', @@port, @@hostname) AS BINARY), (UUID_SHORT() >> 24) & 0xFFFFFFFF, \
                                      CAST(UNIX_TIMESTAMP(SYSDATE()) AS UNSIGNED)";
 
-pub(crate) type ServerRunSqlType = (Nullable<Binary>, Unsigned<BigInt>, Nullable<Unsigned<BigInt>>);
-pub(crate) type ServerRunRow = (Option<Vec<u8>>, u64, Option<u64>);
+pub(crate) type ServerIncarnationSqlType = (Nullable<Binary>, Unsigned<BigInt>, Nullable<Unsigned<BigInt>>);
+pub(crate) type ServerIncarnationRow = (Option<Vec<u8>>, u64, Option<u64>);
 
-impl ServerRun {
-    pub(crate) fn read((place, started, seen): ServerRunRow) -> Self {
+impl ServerIncarnation {
+    pub(crate) fn read((place, started, seen): ServerIncarnationRow) -> Self {
         Self { place: place.unwrap_or_default(), started, seen: seen.unwrap_or_default() }
     }
 
@@ -108,23 +108,23 @@ impl QueryFragment<Mysql> for HeldOn<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         self.0.walk_ast(out.reborrow())?;
         out.push_sql(", ");
-        out.push_sql(SERVER_RUN);
+        out.push_sql(SERVER_INCARNATION);
         Ok(())
     }
 }
 
 impl Query for HeldOn<'_> {
-    type SqlType = (<WhoHolds<'static> as Query>::SqlType, ServerRunSqlType);
+    type SqlType = (<WhoHolds<'static> as Query>::SqlType, ServerIncarnationSqlType);
 }
 
 cached!(HeldOn<'_> => HeldOn<'static>);
 
 impl Statement for HeldOn<'_> {
-    type Row = (<WhoHolds<'static> as Statement>::Row, ServerRunRow);
-    type Answer = (Holding, ServerRun);
+    type Row = (<WhoHolds<'static> as Statement>::Row, ServerIncarnationRow);
+    type Answer = (Holding, ServerIncarnation);
 
     fn read(&self, (holding, server): Self::Row) -> Self::Answer {
-        (self.0.read(holding), ServerRun::read(server))
+        (self.0.read(holding), ServerIncarnation::read(server))
     }
 }
 
@@ -250,8 +250,8 @@ impl Statement for DescribeSession {
 mod tests {
     use super::*;
 
-    fn seen(started: u64, seen: u64) -> ServerRun {
-        ServerRun::read((Some(b"3306 db".to_vec()), started, Some(seen)))
+    fn seen(started: u64, seen: u64) -> ServerIncarnation {
+        ServerIncarnation::read((Some(b"3306 db".to_vec()), started, Some(seen)))
     }
 
     #[test]
@@ -261,6 +261,6 @@ mod tests {
         assert!(seen(1003, 6000).is_still(&before));
         assert!(!seen(5002, 6000).is_still(&before));
         assert!(seen(9000, 5001).is_still(&seen(9000, 5000)));
-        assert!(!ServerRun::read((Some(b"3307 db".to_vec()), 1000, Some(5001))).is_still(&before));
+        assert!(!ServerIncarnation::read((Some(b"3307 db".to_vec()), 1000, Some(5001))).is_still(&before));
     }
 }

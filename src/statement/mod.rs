@@ -105,7 +105,7 @@ pub(crate) struct Select<'a, S>(pub(crate) &'a S);
 /// If the future was dropped while its statement was prepared, the driver takes that statement for this one and executes it, unless it has
 /// another number of parameters. That is what the [`FILLERS`] are for.
 #[cfg(feature = "async")]
-pub(crate) struct NumberedSelect<'a, S> {
+pub(crate) struct SelectWithNonce<'a, S> {
     pub(crate) statement: &'a S,
     pub(crate) number: u64,
 }
@@ -144,7 +144,7 @@ impl<S: QueryId> QueryId for Select<'_, S> {
 }
 
 #[cfg(feature = "async")]
-impl<S: Statement> QueryFragment<Mysql> for NumberedSelect<'_, S> {
+impl<S: Statement> QueryFragment<Mysql> for SelectWithNonce<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         push_start(&mut out, self.statement);
         // MySQL takes a bare parameter for a string.
@@ -163,12 +163,12 @@ impl<S: Statement> QueryFragment<Mysql> for NumberedSelect<'_, S> {
 }
 
 #[cfg(feature = "async")]
-impl<S: Query> Query for NumberedSelect<'_, S> {
+impl<S: Query> Query for SelectWithNonce<'_, S> {
     type SqlType = (Unsigned<BigInt>, S::SqlType);
 }
 
 #[cfg(feature = "async")]
-impl<S: QueryId> QueryId for NumberedSelect<'_, S> {
-    type QueryId = NumberedSelect<'static, S::QueryId>;
+impl<S: QueryId> QueryId for SelectWithNonce<'_, S> {
+    type QueryId = SelectWithNonce<'static, S::QueryId>;
     const HAS_STATIC_QUERY_ID: bool = S::HAS_STATIC_QUERY_ID;
 }

@@ -122,13 +122,13 @@ impl Timeouts {
     }
 }
 
-pub(crate) struct AskTimeouts;
+pub(crate) struct ReadTimeouts;
 
 /// Sets the timeouts, if this is still the session that they belong to.
 #[derive(Clone, Copy)]
 pub(crate) struct SetTimeouts(pub(crate) Timeouts);
 
-impl QueryFragment<Mysql> for AskTimeouts {
+impl QueryFragment<Mysql> for ReadTimeouts {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
         out.push_sql("CONNECTION_ID(), @@wait_timeout, @@net_read_timeout, @@net_write_timeout");
         Ok(())
@@ -156,13 +156,13 @@ impl QueryFragment<Mysql> for SetTimeouts {
     }
 }
 
-impl Query for AskTimeouts {
+impl Query for ReadTimeouts {
     type SqlType = (Unsigned<BigInt>, Unsigned<BigInt>, Unsigned<BigInt>, Unsigned<BigInt>);
 }
 
-cached!(AskTimeouts => AskTimeouts, SetTimeouts => SetTimeouts);
+cached!(ReadTimeouts => ReadTimeouts, SetTimeouts => SetTimeouts);
 
-impl Statement for AskTimeouts {
+impl Statement for ReadTimeouts {
     type Row = (u64, u64, u64, u64);
     type Answer = Timeouts;
 

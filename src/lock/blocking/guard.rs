@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     keep_alive::{self, WatchedGuard},
-    section::{self, Begun},
+    section::{self, HeldLock},
     transaction::transaction,
 };
 #[cfg(feature = "quorum")]
@@ -48,7 +48,7 @@ use crate::{
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct NamedLockGuard<C: NamedLockConnection> {
     /// `None` once it is released.
-    begun: Option<Begun<Owned<C>>>,
+    held_lock: Option<HeldLock<Owned<C>>>,
 }
 
 impl NamedLock {
@@ -93,7 +93,7 @@ impl NamedLock {
             Err(error) => return Err(GuardError { conn, error }),
         };
         match section::begin(Owned(conn), self.locks().clone(), request) {
-            Ok(begun) => Ok(NamedLockGuard { begun: Some(begun) }),
+            Ok(held_lock) => Ok(NamedLockGuard { held_lock: Some(held_lock) }),
             Err((Owned(conn), error)) => Err(GuardError { conn, error }),
         }
     }
@@ -111,7 +111,7 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
     /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back. The lock
     ///   was held to the end.
     pub fn release(mut self) -> Result<C, GuardError<C>> {
-        let (Owned(conn), section) = self.begun.take().expect(NOT_RELEASED).finish(());
+        let (Owned(conn), section) = self.held_lock.take().expect(NOT_RELEASED).finish(());
         match section.error {
             None => Ok(conn),
             Some(error) => Err(GuardError { conn, error }),
@@ -131,7 +131,7 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
         E: From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        transaction(self.begun_mut().conn(), work)
+        transaction(self.held_lock_mut().conn(), work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -142,7 +142,7 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
     ///
     /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.begun_mut().still_holds()
+        self.held_lock_mut().still_holds()
     }
 
     /// Moves the connection to a new thread, which pings it at once and then every `interval`. That keeps the session from being idle for
@@ -181,26 +181,26 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
     where
         C: Send + 'static,
     {
-        let shown = (self.begun().locks().clone(), self.connection_id());
+        let shown = (self.held_lock().locks().clone(), self.connection_id());
         keep_alive::keep_alive(self, interval, shown, Self::still_holds)
     }
 
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.begun().locks().as_slice()
+        self.held_lock().locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.begun().session()
+        self.held_lock().session()
     }
 
     /// Like [`release`](Self::release), but errors are not logged.
     #[cfg(feature = "quorum")]
     pub(crate) fn release_quietly(mut self) -> Result<C, GuardError<C>> {
-        let (Owned(conn), _, section) = self.begun.take().expect(NOT_RELEASED).finish_quietly(());
+        let (Owned(conn), _, section) = self.held_lock.take().expect(NOT_RELEASED).finish_quietly(());
         match section.error {
             None => Ok(conn),
             Some(error) => Err(GuardError { conn, error }),
@@ -210,23 +210,23 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
     /// The session had these timeouts before. They are restored after the release.
     #[cfg(feature = "quorum")]
     pub(crate) fn restore_later(&mut self, before: Timeouts) {
-        self.begun_mut().restore_later(before);
+        self.held_lock_mut().restore_later(before);
     }
 
     /// The error of a transaction that is open, or may be: Diesel does not know of a connection that is marked broken.
     #[cfg(feature = "quorum")]
     pub(crate) fn transaction_left_open(&mut self) -> Option<NamedLockError> {
-        let depth = self.begun_mut().depth();
+        let depth = self.held_lock_mut().depth();
         let name = self.names()[0].clone();
         (!matches!(depth, Ok(0))).then(|| NamedLockError::TransactionLeftOpen { name, depth: depth.ok() })
     }
 
-    fn begun(&self) -> &Begun<Owned<C>> {
-        self.begun.as_ref().expect(NOT_RELEASED)
+    fn held_lock(&self) -> &HeldLock<Owned<C>> {
+        self.held_lock.as_ref().expect(NOT_RELEASED)
     }
 
-    pub(crate) fn begun_mut(&mut self) -> &mut Begun<Owned<C>> {
-        self.begun.as_mut().expect(NOT_RELEASED)
+    pub(crate) fn held_lock_mut(&mut self) -> &mut HeldLock<Owned<C>> {
+        self.held_lock.as_mut().expect(NOT_RELEASED)
     }
 }
 
@@ -236,22 +236,22 @@ impl<C: NamedLockConnection> Deref for NamedLockGuard<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
-        self.begun().conn_ref()
+        self.held_lock().conn_ref()
     }
 }
 
 impl<C: NamedLockConnection> DerefMut for NamedLockGuard<C> {
     fn deref_mut(&mut self) -> &mut C {
-        self.begun_mut().conn()
+        self.held_lock_mut().conn()
     }
 }
 
 impl<C: NamedLockConnection> Drop for NamedLockGuard<C> {
     fn drop(&mut self) {
-        let Some(begun) = self.begun.take() else { return };
+        let Some(held_lock) = self.held_lock.take() else { return };
         // During a panic, `begun` releases when it is dropped, and never panics again.
         if !thread::panicking() {
-            let _ = begun.finish(());
+            let _ = held_lock.finish(());
         }
     }
 }

@@ -139,8 +139,8 @@ impl<G> WatchedGuard<G> {
         self.watch.lost_for()
     }
 
-    pub(crate) fn until_too_silent(&self) -> Duration {
-        self.watch.until_too_silent()
+    pub(crate) fn time_until_expiry(&self) -> Duration {
+        self.watch.time_until_expiry()
     }
 
     /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is already lost.
@@ -190,7 +190,7 @@ impl<G> WatchedGuard<G> {
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
         let ended = self.stop(end);
         loop {
-            match ended.recv_timeout(self.watch.until_too_silent()) {
+            match ended.recv_timeout(self.watch.time_until_expiry()) {
                 Err(RecvTimeoutError::Timeout) if !self.watch.is_lost() => {}
                 ended => return ended.ok(),
             }

@@ -89,8 +89,8 @@ impl NamedLock {
         F: FnOnce(&mut C) -> Result<T, E>,
     {
         let lock = self.clone().no_wait();
-        let begun = section::begin(conn, lock.locks().clone(), lock.request()?).map_err(|(_, error)| error);
-        if_free(begun.map(|begun| begun.run(work)))
+        let held_lock = section::begin(conn, lock.locks().clone(), lock.request()?).map_err(|(_, error)| error);
+        if_free(held_lock.map(|held_lock| held_lock.run(work)))
     }
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
@@ -163,7 +163,7 @@ impl NamedLock {
         F: FnOnce(&mut C) -> T,
     {
         match section::begin(conn, self.locks().clone(), self.request()?) {
-            Ok(begun) => Ok(begun.run(work)),
+            Ok(held_lock) => Ok(held_lock.run(work)),
             Err((conn, error)) => Err(section::with_holder(error, conn)),
         }
     }

@@ -28,11 +28,11 @@ use crate::{
         outcome::Section,
     },
     session::ConnectionId,
-    statement::holder::ServerRun,
+    statement::holder::ServerIncarnation,
 };
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that releases the locks, too.
-pub(crate) struct Begun<P: Connection> {
+pub(crate) struct HeldLock<P: Connection> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
@@ -46,7 +46,11 @@ impl<P: DerefMut<Target: NamedLockConnection + Sized>> Connection for P {}
 type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
 
 /// Acquires the locks, or returns the connection with the reason.
-pub(crate) fn begin<P: Connection>(conn: P, names: Names, request: Request) -> Result<Begun<P>, (P, NamedLockError)> {
+pub(crate) fn begin<P: Connection>(
+    conn: P,
+    names: Names,
+    request: Request,
+) -> Result<HeldLock<P>, (P, NamedLockError)> {
     // Armed before the acquire, because a hook of the application may panic in it.
     let mut guarded = guard(conn, Hold::new(names));
     let (conn, hold) = &mut *guarded;
@@ -56,12 +60,12 @@ pub(crate) fn begin<P: Connection>(conn: P, names: Names, request: Request) -> R
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(hold, waited);
-    Ok(Begun { guarded, waited, granted: Instant::now() })
+    Ok(HeldLock { guarded, waited, granted: Instant::now() })
 }
 
 /// Continues with locks that are already held.
-pub(crate) fn resume<P: Connection>(conn: P, hold: Hold, waited: Duration) -> Begun<P> {
-    Begun { guarded: guard(conn, hold), waited, granted: Instant::now() }
+pub(crate) fn resume<P: Connection>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
+    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now() }
 }
 
 fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
@@ -70,7 +74,7 @@ fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
     })
 }
 
-impl<P: Connection> Begun<P> {
+impl<P: Connection> HeldLock<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Target) -> T) -> Section<T> {
         let value = work(self.conn());
         self.finish(value).1
@@ -84,7 +88,7 @@ impl<P: Connection> Begun<P> {
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> Begun<&mut P::Target> {
+    pub(crate) fn inside(&mut self) -> HeldLock<&mut P::Target> {
         let (conn, hold) = &mut *self.guarded;
         resume(&mut **conn, hold.inside(), self.waited)
     }
@@ -130,7 +134,7 @@ impl<P: Connection> Begun<P> {
     }
 
     /// The same for the first of the locks, and on which server it is held.
-    pub(crate) fn confirmed_on(&mut self) -> Option<ServerRun> {
+    pub(crate) fn confirmed_on(&mut self) -> Option<ServerIncarnation> {
         let (conn, hold) = &mut *self.guarded;
         ready(hold.confirmed_on::<Blocking, _>(&mut **conn))
     }
@@ -200,7 +204,7 @@ pub(crate) fn release_kept<C: NamedLockConnection>(conn: &mut C, hold: Hold) -> 
     let mut guarded = guard(conn, hold);
     let (conn, hold) = &mut *guarded;
     let released = ready(hold.release::<Blocking, C>(conn));
-    log_line::kept_in_vain(hold, &released);
+    log_line::hand_off_unclaimed(hold, &released);
     ScopeGuard::into_inner(guarded);
     was_held(released.as_ref().err())
 }
@@ -259,7 +263,7 @@ pub(crate) fn is_held_by<C: NamedLockConnection>(
     conn: &mut C,
     name: &LockName,
     session: ConnectionId,
-    server: &ServerRun,
+    server: &ServerIncarnation,
 ) -> Option<bool> {
     let (found, found_on) = ready(held_on::<Blocking, C>(conn, name)).ok()?;
     found_on.is_still(server).then_some(found.holder == Some(session))

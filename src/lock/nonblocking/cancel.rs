@@ -56,18 +56,18 @@ const LINGER: Duration = Duration::from_millis(1200);
 /// Whether the connection is owned or borrowed, and how it is given up.
 pub(crate) trait Connection: DerefMut<Target: NamedLockConnection + Sized> + Send {
     /// With `lingers`, an owned connection keeps its place in its pool until the server has noticed that it is closed.
-    fn give_up(self, lingers: bool);
+    fn discard(self, lingers: bool);
 }
 
 /// The caller has the connection, and may keep it.
 impl<C: NamedLockConnection> Connection for &mut C {
-    fn give_up(self, _: bool) {
+    fn discard(self, _: bool) {
         mark_and_close(self);
     }
 }
 
 impl<C: OwnedConnection> Connection for Owned<C> {
-    fn give_up(mut self, lingers: bool) {
+    fn discard(mut self, lingers: bool) {
         mark_and_close(&mut self.0);
         // Outside a runtime, some pools panic when a connection is dropped.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| conn.close()))));
@@ -96,7 +96,7 @@ fn mark_and_close<C: NamedLockConnection>(conn: &mut C) {
 
 /// A connection in the middle of a section. If this value is dropped, the session is given up: no answer can be awaited, and an outstanding
 /// answer would be taken for the answer to the next statement.
-pub(crate) struct Armed<P: Connection> {
+pub(crate) struct CloseOnDrop<P: Connection> {
     /// `None` once it is disarmed.
     conn: Option<P>,
     hold: Hold,
@@ -105,7 +105,7 @@ pub(crate) struct Armed<P: Connection> {
     lingers: bool,
 }
 
-impl<P: Connection> Armed<P> {
+impl<P: Connection> CloseOnDrop<P> {
     pub(crate) fn new(conn: P, hold: Hold) -> Self {
         Self { conn: Some(conn), hold, runtime: Handle::try_current().ok(), lingers: false }
     }
@@ -136,12 +136,12 @@ impl<P: Connection> Armed<P> {
 
 const ARMED: &str = "armed until it is disarmed, which consumes it";
 
-impl<P: Connection> Drop for Armed<P> {
+impl<P: Connection> Drop for CloseOnDrop<P> {
     fn drop(&mut self) {
         if let Some(conn) = self.conn.take() {
             // The pool may have to replace it.
             let _entered = self.runtime.as_ref().map(Handle::enter);
-            conn.give_up(self.lingers && self.hold.may_be_waiting());
+            conn.discard(self.lingers && self.hold.may_be_waiting());
             log_line::dropped(&self.hold);
         }
     }
@@ -149,14 +149,14 @@ impl<P: Connection> Drop for Armed<P> {
 
 /// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An outstanding answer would be
 /// taken for the next one.
-pub(crate) type Unfinished<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
+pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
-pub(crate) fn unfinished<C: NamedLockConnection>(conn: &mut C) -> Unfinished<'_, C> {
+pub(crate) fn poison_on_drop<C: NamedLockConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
 /// Disarms it: nothing is in flight any more.
-pub(crate) fn finished<C: NamedLockConnection, T>(conn: Unfinished<'_, C>, answer: T) -> T {
+pub(crate) fn finished<C: NamedLockConnection, T>(conn: PoisonOnDrop<'_, C>, answer: T) -> T {
     ScopeGuard::into_inner(conn);
     answer
 }

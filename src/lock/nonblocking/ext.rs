@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     NamedLock,
-    cancel::{finished, unfinished},
+    cancel::{finished, poison_on_drop},
     keep_alive,
     work::AsyncWork,
 };
@@ -169,7 +169,7 @@ pub trait NamedLockExt: NamedLockConnection {
     ) -> impl Future<Output = Result<bool, NamedLockError>> + Send {
         let name = name.try_into().map_err(Into::into);
         async move {
-            let (name, mut conn) = (name?, unfinished(self));
+            let (name, mut conn) = (name?, poison_on_drop(self));
             let holds = holds_lock::<Nonblocking, Self>(&mut conn, &name).await;
             Ok(finished(conn, holds)?)
         }

@@ -12,7 +12,7 @@ use super::{
     NamedLock,
     cancel::OwnedConnection,
     keep_alive::{self, Watchable, WatchedGuard},
-    section::{self, Begun, Finished},
+    section::{self, Finished, HeldLock},
     transaction::transaction,
     work::AsyncWork,
 };
@@ -46,7 +46,7 @@ use crate::{
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
-pub struct NamedLockGuard<C: OwnedConnection>(pub(crate) Begun<Owned<C>>);
+pub struct NamedLockGuard<C: OwnedConnection>(pub(crate) HeldLock<Owned<C>>);
 
 impl NamedLock {
     /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from deadpool.
@@ -84,9 +84,9 @@ impl NamedLock {
                 Err(error) => return Err(GuardError { conn, error }),
             };
             match section::begin(Owned(conn), names, request).await {
-                Ok(begun) => Ok(NamedLockGuard(begun)),
-                Err(not_begun) => {
-                    let (Owned(conn), error) = not_begun.with_holder().await.into_parts();
+                Ok(held_lock) => Ok(NamedLockGuard(held_lock)),
+                Err(failure) => {
+                    let (Owned(conn), error) = failure.with_holder().await.into_parts();
                     Err(GuardError { conn, error })
                 }
             }

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    cancel::{finished, unfinished},
+    cancel::{finished, poison_on_drop},
     work::caught,
 };
 use crate::{
@@ -154,7 +154,7 @@ impl<G> WatchedGuard<G> {
             if self.is_lost() {
                 return;
             }
-            let _ = timeout(self.watch.until_too_silent(), loss).await;
+            let _ = timeout(self.watch.time_until_expiry(), loss).await;
         }
     }
 
@@ -239,7 +239,7 @@ where
 async fn ping_until<C: NamedLockConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
     loop {
         let sent = watch.elapsed();
-        let mut pinged = unfinished(conn);
+        let mut pinged = poison_on_drop(conn);
         let answer = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
         if !watch.is_answered(sent, finished(pinged, answer)) {
             watch.lose();

@@ -166,8 +166,8 @@ impl NamedLock {
         async move {
             let (names, request) = lock.into_request()?;
             if_free(match section::begin(conn, names, request).await {
-                Ok(begun) => Ok(begun.run(work).await),
-                Err(not_begun) => Err(not_begun.into_parts().1),
+                Ok(held_lock) => Ok(held_lock.run(work).await),
+                Err(failure) => Err(failure.into_parts().1),
             })
         }
     }
@@ -219,8 +219,8 @@ impl NamedLock {
         let (names, request) = (self.0.locks().clone(), self.0.request());
         async move {
             match section::begin(conn, names, request?).await {
-                Ok(begun) => Ok(begun.run(work).await),
-                Err(not_begun) => Err(not_begun.with_holder().await.into_parts().1),
+                Ok(held_lock) => Ok(held_lock.run(work).await),
+                Err(failure) => Err(failure.with_holder().await.into_parts().1),
             }
         }
     }

@@ -8,7 +8,7 @@ use std::{
 use diesel::result::QueryResult;
 
 use super::{
-    cancel::{Armed, Connection, finished, unfinished},
+    cancel::{CloseOnDrop, Connection, finished, poison_on_drop},
     work::{AsyncWork, caught},
 };
 use crate::{
@@ -27,8 +27,8 @@ use crate::{
 };
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished.
-pub(crate) struct Begun<P: Connection> {
-    armed: Armed<P>,
+pub(crate) struct HeldLock<P: Connection> {
+    armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
 }
@@ -42,28 +42,35 @@ pub(crate) struct Finished<P, T> {
 }
 
 /// A section that did not begin.
-pub(crate) struct NotBegun<P: Connection> {
-    armed: Armed<P>,
+pub(crate) struct AcquireFailure<P: Connection> {
+    armed: CloseOnDrop<P>,
     error: NamedLockError,
 }
 
 /// Acquires the locks.
-pub(crate) async fn begin<P: Connection>(conn: P, names: Names, request: Request) -> Result<Begun<P>, NotBegun<P>> {
-    begin_on(Armed::new(conn, Hold::new(names)), request).await
+pub(crate) async fn begin<P: Connection>(
+    conn: P,
+    names: Names,
+    request: Request,
+) -> Result<HeldLock<P>, AcquireFailure<P>> {
+    begin_on(CloseOnDrop::new(conn, Hold::new(names)), request).await
 }
 
-pub(crate) async fn begin_on<P: Connection>(mut armed: Armed<P>, request: Request) -> Result<Begun<P>, NotBegun<P>> {
+pub(crate) async fn begin_on<P: Connection>(
+    mut armed: CloseOnDrop<P>,
+    request: Request,
+) -> Result<HeldLock<P>, AcquireFailure<P>> {
     let (conn, hold) = armed.parts();
     if let Err(error) = hold.acquire::<Nonblocking, _>(conn, &request).await {
         hold.restore_timeouts::<Nonblocking, _>(conn).await;
-        return Err(NotBegun { armed, error });
+        return Err(AcquireFailure { armed, error });
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(hold, waited);
-    Ok(Begun { armed, waited, granted: Instant::now() })
+    Ok(HeldLock { armed, waited, granted: Instant::now() })
 }
 
-impl<P: Connection> NotBegun<P> {
+impl<P: Connection> AcquireFailure<P> {
     pub(crate) fn is_broken(&self) -> bool {
         matches!(self.error, NamedLockError::Broken { .. })
     }
@@ -82,7 +89,7 @@ impl<P: Connection> NotBegun<P> {
     }
 }
 
-impl<P: Connection> Begun<P> {
+impl<P: Connection> HeldLock<P> {
     pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
     where
         T: Send,
@@ -105,11 +112,11 @@ impl<P: Connection> Begun<P> {
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> Begun<&mut P::Target> {
+    pub(crate) fn inside(&mut self) -> HeldLock<&mut P::Target> {
         let waited = self.waited;
         let (conn, hold) = self.armed.parts();
         let hold = hold.inside();
-        Begun::resume(Armed::new(conn, hold), waited)
+        HeldLock::resume(CloseOnDrop::new(conn, hold), waited)
     }
 
     pub(crate) fn require_primary(&mut self) {
@@ -135,7 +142,7 @@ impl<P: Connection> Begun<P> {
     /// Whether this session holds every lock.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let (conn, hold) = self.armed.parts();
-        let mut conn = unfinished(conn);
+        let mut conn = poison_on_drop(conn);
         let holds = hold.still_holds::<Nonblocking, _>(&mut **conn).await;
         Ok(finished(conn, holds)?)
     }
@@ -168,14 +175,14 @@ impl<P: Connection> Begun<P> {
     }
 
     /// Ends the section without a release. The locks are kept for the next section on this connection.
-    pub(crate) fn keep<T>(self, value: T) -> (Section<T>, Armed<P>) {
+    pub(crate) fn keep<T>(self, value: T) -> (Section<T>, CloseOnDrop<P>) {
         let (waited, held, hold) = (self.waited, self.granted.elapsed(), self.armed.hold());
         log_line::kept(hold, waited, held);
         (Section { value, waited, held, error: None }, self.armed)
     }
 
     /// Continues with locks that are already held.
-    pub(crate) fn resume(armed: Armed<P>, waited: Duration) -> Self {
+    pub(crate) fn resume(armed: CloseOnDrop<P>, waited: Duration) -> Self {
         Self { armed, waited, granted: Instant::now() }
     }
 

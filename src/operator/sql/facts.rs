@@ -8,7 +8,7 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, ask, ask_privileged, version};
+use super::{Privilege, query_privileged, query_rows, version};
 use crate::{driver::Driver, operator::error::OperatorError};
 
 /// Variables of a server, by their names in upper case: those that it has.
@@ -101,7 +101,7 @@ struct Variable {
 }
 
 async fn variables<D: Driver<C>, C>(conn: &mut C, query: &str) -> QueryResult<Variables> {
-    let found = ask::<D, C, Variable>(conn, query).await.map_err(|failed| failed.error)?;
+    let found = query_rows::<D, C, Variable>(conn, query).await.map_err(|failed| failed.error)?;
     Ok(found.into_iter().map(|variable| (variable.name.to_uppercase(), variable.value)).collect())
 }
 
@@ -122,7 +122,7 @@ async fn sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<Str
         true => ("SHOW ALL SLAVES STATUS", Privilege::ReplicaStatus),
         false => (ON_MYSQL, Privilege::PerformanceSchema),
     };
-    let sources = ask_privileged::<D, C, Source>(conn, privilege, query).await?;
+    let sources = query_privileged::<D, C, Source>(conn, privilege, query).await?;
     Ok(sources.into_iter().filter_map(|source| source.host).collect())
 }
 
@@ -131,7 +131,7 @@ async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Member>, OperatorE
     const QUERY: &str = "
         SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS asked
         FROM performance_schema.replication_group_members";
-    ask_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, QUERY).await
+    query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, QUERY).await
 }
 
 #[derive(QueryableByName)]
@@ -147,7 +147,7 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
 
     let mut ids = Vec::new();
     for _ in 0..TIMES {
-        let answer = ask::<D, C, Session>(conn, QUERY).await.map_err(|failed| failed.error)?.pop();
+        let answer = query_rows::<D, C, Session>(conn, QUERY).await.map_err(|failed| failed.error)?.pop();
         ids.push(answer.ok_or(Error::NotFound)?.id);
     }
     Ok(ids)
@@ -191,5 +191,5 @@ async fn has_outdated_fences<D: Driver<C>, C>(conn: &mut C) -> bool {
 }
 
 async fn counts_any<D: Driver<C>, C>(conn: &mut C, query: &str) -> bool {
-    ask::<D, C, Count>(conn, query).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
+    query_rows::<D, C, Count>(conn, query).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
 }

@@ -14,23 +14,23 @@ use diesel::{
 use super::error::OperatorError;
 use crate::driver::{
     Driver,
-    retry::{Failed, Unless, again, error_number},
+    retry::{Failed, RetryOn, error_number, retry},
 };
 
 /// Asks, and repeats the question if `KILL QUERY` may have struck it.
 ///
 /// A struck question must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat a struck subquery as empty, and
 /// answer 0 without an error.
-pub(crate) async fn ask<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
+pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,
     R: QueryableByName<Mysql>,
 {
-    again!(D, conn, Unless::Interrupted, D::rows(conn, sql_query(query)).await)
+    retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql_query(query)).await)
 }
 
 /// Asks a question that only an account with this privilege may ask.
-pub(crate) async fn ask_privileged<D, C, R>(
+pub(crate) async fn query_privileged<D, C, R>(
     conn: &mut C,
     privilege: Privilege,
     query: &str,
@@ -39,7 +39,7 @@ where
     D: Driver<C>,
     R: QueryableByName<Mysql>,
 {
-    match ask::<D, C, R>(conn, query).await {
+    match query_rows::<D, C, R>(conn, query).await {
         Ok(rows) => Ok(rows),
         Err(failed) => Err(explain_failed::<D, C>(conn, privilege, failed).await),
     }
@@ -69,7 +69,8 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
 ) -> OperatorError {
     // No SELECT on a table, not the owner of a thread, no access to what needs a privilege.
     let Some(1142 | 1095 | 1227) = number else { return error.into() };
-    let answer = ask::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
+    let answer =
+        query_rows::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
     let Some(account) = answer.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
     let (what, right) = privilege.in_words(&account.version);
     OperatorError::Denied { what, grant: format!("GRANT {right} TO {}", account.quoted()), source: error }
@@ -139,7 +140,7 @@ impl Version {
 pub(crate) async fn version<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Version> {
     const QUERY: &str = "SELECT VERSION() AS version, @@sql_select_limit AS select_limit LIMIT 1";
 
-    let answer = ask::<D, C, Version>(conn, QUERY).await;
+    let answer = query_rows::<D, C, Version>(conn, QUERY).await;
     let version = answer.map_err(|failed| failed.error)?.pop().ok_or(Error::NotFound)?;
     if version.select_limit < u64::MAX {
         let text = format!(

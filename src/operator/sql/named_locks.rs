@@ -6,7 +6,7 @@ use diesel::{
     sql_types::{BigInt, Bool, Nullable, Text, Unsigned},
 };
 
-use super::{Privilege, ask, ask_privileged, version};
+use super::{Privilege, query_privileged, query_rows, version};
 use crate::{
     driver::{
         Driver,
@@ -18,7 +18,7 @@ use crate::{
 
 /// A session that holds a named lock or waits for one.
 #[derive(QueryableByName)]
-pub(crate) struct Party {
+pub(crate) struct LockRow {
     /// `None` if the server does not say for which lock it waits.
     #[diesel(sql_type = Nullable<Text>)]
     pub(crate) name: Option<String>,
@@ -33,7 +33,7 @@ pub(crate) struct Party {
 }
 
 /// Returns holders and waiters, the waiters of each lock in their order.
-pub(crate) async fn parties<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
+pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     let version = version::<D, C>(conn).await?;
     if version.is_mariadb() {
         return on_mariadb::<D, C>(conn).await;
@@ -42,11 +42,13 @@ pub(crate) async fn parties<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>,
     // In MySQL 8.0, only the old process list has the text of a prepared statement. But that list fails on some texts.
     if version.into_string().starts_with("8.0") {
         let join = "LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.PROCESSLIST_ID";
-        if let Ok(parties) = ask::<D, C, _>(conn, &mysql_query("COALESCE(t.PROCESSLIST_INFO, p.INFO)", join)).await {
-            return Ok(parties);
+        if let Ok(lock_rows) =
+            query_rows::<D, C, _>(conn, &mysql_query("COALESCE(t.PROCESSLIST_INFO, p.INFO)", join)).await
+        {
+            return Ok(lock_rows);
         }
     }
-    ask_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, &mysql_query("t.PROCESSLIST_INFO", "")).await
+    query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, &mysql_query("t.PROCESSLIST_INFO", "")).await
 }
 
 /// `info` is the expression for the text of a session's statement, and `join` adds the table that it needs.
@@ -70,7 +72,7 @@ fn mysql_query(info: &str, join: &str) -> String {
 
 /// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement. The plugin has the holders
 /// only. The process list then has the waiters, but not the locks that they wait for.
-async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
+async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const PLACED: &str = "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms, p.ID AS connection_id,
                p.USER AS user, p.HOST AS host, p.DB AS db, LEFT(p.INFO, 1024) AS info, p.TIME AS time
@@ -81,31 +83,31 @@ async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, Operato
         ORDER BY p.TIME_MS DESC";
 
     // Without the privilege, the process list returns no error, but only this account's own sessions. This question returns an error.
-    ask_privileged::<D, C, Count>(
+    query_privileged::<D, C, Count>(
         conn,
         Privilege::Process,
         "SELECT COUNT(*) AS count FROM information_schema.INNODB_TRX",
     )
     .await?;
     match instrumented::<D, C>(conn).await {
-        Ok(()) => return ask_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, PLACED).await,
+        Ok(()) => return query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, PLACED).await,
         Err(error @ OperatorError::Database(_)) => return Err(error),
         Err(_) => {}
     }
     by_the_plugin::<D, C>(conn).await
 }
 
-async fn by_the_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Party>, OperatorError> {
+async fn by_the_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const UNKNOWN_TABLE: i32 = 1109;
 
     // Only some versions have the time. (The manual mentions it for none.)
-    let with_time = ask::<D, C, _>(conn, &plugin_query("CAST(l.LOCK_TIME_MS AS SIGNED)")).await;
+    let with_time = query_rows::<D, C, _>(conn, &plugin_query("CAST(l.LOCK_TIME_MS AS SIGNED)")).await;
     let answer = match with_time {
-        Err(Failed { number: Some(UNKNOWN_COLUMN), .. }) => ask::<D, C, _>(conn, &plugin_query("NULL")).await,
+        Err(Failed { number: Some(UNKNOWN_COLUMN), .. }) => query_rows::<D, C, _>(conn, &plugin_query("NULL")).await,
         answer => answer,
     };
     match answer {
-        Ok(parties) => Ok(parties),
+        Ok(lock_rows) => Ok(lock_rows),
         Err(Failed { number: Some(UNKNOWN_TABLE), .. }) => Err(OperatorError::ListUnavailable {
             reason: "its plugin `metadata_lock_info` is not installed",
             remedy: "INSTALL SONAME 'metadata_lock_info'",
@@ -152,7 +154,7 @@ async fn instrumented<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError
         UNION ALL
         SELECT NAME, ENABLED = 'YES' FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/metadata/sql/mdl'";
 
-    let switches = ask_privileged::<D, C, Switch>(conn, Privilege::PerformanceSchema, QUERY).await?;
+    let switches = query_privileged::<D, C, Switch>(conn, Privilege::PerformanceSchema, QUERY).await?;
     // Without the Performance Schema, its tables are empty.
     let off = |name: &str| {
         let switch = switches.iter().find(|switch| switch.name == name);

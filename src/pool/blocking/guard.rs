@@ -12,7 +12,7 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
     NamedLockPool,
-    hand_off::{Entered, Turn},
+    hand_off::{PooledLock, Turn},
     section::PooledSection,
 };
 use crate::{
@@ -41,7 +41,7 @@ where
     PooledConnection<M>: NamedLockConnection,
 {
     /// `None` once it is released.
-    entered: Option<Entered<M>>,
+    pooled: Option<PooledLock<M>>,
     locks: NamedLockPool<M>,
     lock: NamedLock,
     /// Its turns, once it was kept alive. They end with the guard, or if the thread that pings it is abandoned.
@@ -82,9 +82,9 @@ where
     /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
     pub fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<M>, NamedLockError> {
         // A guard may live for hours. It must not find out at its end that it never held the lock.
-        let entered = PooledSection::new(self, lock)?.enter(false)?;
-        entered.detach();
-        Ok(PooledGuard { entered: Some(entered), locks: self.clone(), lock: lock.clone(), turns: Arc::default() })
+        let pooled = PooledSection::new(self, lock)?.enter(false)?;
+        pooled.detach();
+        Ok(PooledGuard { pooled: Some(pooled), locks: self.clone(), lock: lock.clone(), turns: Arc::default() })
     }
 }
 
@@ -100,7 +100,7 @@ where
     ///
     /// Returns the errors of [`NamedLockGuard::release`](crate::NamedLockGuard::release).
     pub fn release(mut self) -> Result<(), NamedLockError> {
-        self.leave().map_or(Ok(()), Err)
+        self.release_or_hand_off().map_or(Ok(()), Err)
     }
 
     /// Runs `work` inside a transaction: see [`NamedLockGuard::transaction`](crate::NamedLockGuard::transaction).
@@ -122,7 +122,7 @@ where
     ///
     /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.entered_mut().begun.still_holds()
+        self.entered_mut().held_lock.still_holds()
     }
 
     /// Moves the connection to a new thread, which pings it: see
@@ -137,9 +137,9 @@ where
     ///
     /// Panics if the operating system can't start a thread. The lock is released.
     pub fn keep_alive(mut self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
-        let shown = (self.entered().begun.locks().clone(), self.connection_id());
-        let entered = self.entered.as_mut().expect(NOT_RELEASED);
-        let turns = entered.turn.take().into_iter().chain(entered.other_turns.drain(..));
+        let shown = (self.pooled().held_lock.locks().clone(), self.connection_id());
+        let pooled = self.pooled.as_mut().expect(NOT_RELEASED);
+        let turns = pooled.turn.take().into_iter().chain(pooled.other_turns.drain(..));
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).extend(turns);
         let turns = Arc::downgrade(&self.turns);
         let mut watched = keep_alive::keep_alive(self, interval, shown, Self::still_holds)?;
@@ -155,26 +155,26 @@ where
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.entered().begun.locks().as_slice()
+        self.pooled().held_lock.locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.entered().begun.session()
+        self.pooled().held_lock.session()
     }
 
-    fn leave(&mut self) -> Option<NamedLockError> {
-        let entered = self.entered.take().expect(NOT_RELEASED);
-        entered.leave(&self.locks.0.options, self.lock.names(), (), false).error
+    fn release_or_hand_off(&mut self) -> Option<NamedLockError> {
+        let pooled = self.pooled.take().expect(NOT_RELEASED);
+        pooled.release_or_hand_off(&self.locks.0.options, self.lock.names(), (), false).error
     }
 
-    fn entered(&self) -> &Entered<M> {
-        self.entered.as_ref().expect(NOT_RELEASED)
+    fn pooled(&self) -> &PooledLock<M> {
+        self.pooled.as_ref().expect(NOT_RELEASED)
     }
 
-    fn entered_mut(&mut self) -> &mut Entered<M> {
-        self.entered.as_mut().expect(NOT_RELEASED)
+    fn entered_mut(&mut self) -> &mut PooledLock<M> {
+        self.pooled.as_mut().expect(NOT_RELEASED)
     }
 }
 
@@ -188,7 +188,7 @@ where
     type Target = PooledConnection<M>;
 
     fn deref(&self) -> &PooledConnection<M> {
-        self.entered().begun.conn_ref()
+        self.pooled().held_lock.conn_ref()
     }
 }
 
@@ -198,7 +198,7 @@ where
     PooledConnection<M>: NamedLockConnection,
 {
     fn deref_mut(&mut self) -> &mut PooledConnection<M> {
-        self.entered_mut().begun.conn()
+        self.entered_mut().held_lock.conn()
     }
 }
 
@@ -209,9 +209,9 @@ where
 {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.entered.take().into_iter().for_each(Entered::end_after_panic);
-        } else if self.entered.is_some() {
-            let _ = self.leave();
+            self.pooled.take().into_iter().for_each(PooledLock::end_after_panic);
+        } else if self.pooled.is_some() {
+            let _ = self.release_or_hand_off();
         }
     }
 }

@@ -14,41 +14,41 @@ use crate::{
     driver::{ANSWER_LIMIT, status::NamedLockConnection},
     error::NamedLockError,
     lock::{
-        blocking::section::{Begun, is_held_by, release_kept, was_held},
+        blocking::section::{HeldLock, is_held_by, release_kept, was_held},
         owned::Owned,
     },
     name::LockName,
-    pool::protocol::{Chain, HandOffs},
+    pool::protocol::{HandOffCount, HandOffs},
     queue::{
         group::{Group, Member},
         line,
     },
     section::{hold::Hold, log_line::TARGET, outcome::Section},
     session::ConnectionId,
-    statement::holder::ServerRun,
+    statement::holder::ServerIncarnation,
 };
 
-pub(super) type Turn<M> = line::Turn<LockName, Baton<M>>;
-pub(super) type BegunPooled<M> = Begun<Owned<PooledConnection<M>>>;
+pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;
+pub(super) type HeldPooledLock<M> = HeldLock<Owned<PooledConnection<M>>>;
 
 /// A section that holds its lock. If it is dropped, the lock is released before the turns end.
-pub(super) struct Entered<M>
+pub(super) struct PooledLock<M>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    pub(super) begun: BegunPooled<M>,
+    pub(super) held_lock: HeldPooledLock<M>,
     /// `None` if another thread may acquire such a lock, too.
     pub(super) turn: Option<Turn<M>>,
     pub(super) other_turns: Vec<Turn<M>>,
-    pub(super) chain: Chain,
+    pub(super) count: HandOffCount,
     /// The hand-offs so far, if the pool confirms in groups.
-    pub(super) proofs: Option<Proofs>,
+    pub(super) confirmations: Option<PendingConfirmations>,
     /// Whether the lock can be handed off at all.
     pub(super) hands_off: bool,
 }
 
-impl<M> Entered<M>
+impl<M> PooledLock<M>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
@@ -59,8 +59,8 @@ where
     }
 
     /// Runs the caller's code. If it panics, the section ends first.
-    pub(super) fn run<T>(mut self, work: impl FnOnce(&mut BegunPooled<M>) -> T) -> (Self, T) {
-        match catch_unwind(AssertUnwindSafe(|| work(&mut self.begun))) {
+    pub(super) fn run<T>(mut self, work: impl FnOnce(&mut HeldPooledLock<M>) -> T) -> (Self, T) {
+        match catch_unwind(AssertUnwindSafe(|| work(&mut self.held_lock))) {
             Ok(value) => (self, value),
             Err(panic) => {
                 self.end_after_panic();
@@ -70,7 +70,7 @@ where
     }
 
     /// Ends the section. `is_trusted` says whether the lock may be handed off before it is proven to be held, if the pool confirms in groups.
-    pub(super) fn leave<T>(
+    pub(super) fn release_or_hand_off<T>(
         mut self,
         options: &NamedLockPoolBuilder<M>,
         names: &[LockName],
@@ -83,7 +83,7 @@ where
             (self.release(value), None)
         } else if let Some(member) = self.join_group(is_trusted) {
             let (mut section, handed_off) = self.hand_off(value);
-            section.error = wait_for_proof(&member, &names[0], &options.pool);
+            section.error = wait_for_confirmation(&member, &names[0], &options.pool);
             (section, handed_off)
         } else if self.is_confirmed(hand_offs.group_confirmation) {
             self.hand_off(value)
@@ -102,36 +102,40 @@ where
 
     fn can_hand_off(&mut self, hand_offs: &HandOffs) -> bool {
         let can_pass = || self.turn.as_ref().is_some_and(Turn::<M>::can_pass);
-        self.hands_off && hand_offs.may_follow(self.chain) && can_pass() && self.begun.has_no_transaction()
+        self.hands_off && hand_offs.may_follow(self.count) && can_pass() && self.held_lock.has_no_transaction()
     }
 
     /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof by the other.
     fn join_group(&self, is_trusted: bool) -> Option<Member<Holder>> {
-        let proofs = self.proofs.as_ref().filter(|proofs| is_trusted && may_join(proofs, self.begun.held()))?;
-        self.turn.as_ref()?.is_only_one().then(|| proofs.join())
+        let confirmations = self
+            .confirmations
+            .as_ref()
+            .filter(|confirmations| is_trusted && may_join(confirmations, self.held_lock.held()))?;
+        self.turn.as_ref()?.is_only_one().then(|| confirmations.join())
     }
 
     /// Whether the server says that the lock is held. The first answer starts a group, and each later answer proves the group so far.
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
-        match &self.proofs {
+        match &self.confirmations {
             None if is_grouped => {
-                let session = self.begun.session();
-                self.proofs = self.begun.confirmed_on().map(|server| Proofs::new(Holder { session, server }));
-                self.proofs.is_some()
+                let session = self.held_lock.session();
+                self.confirmations =
+                    self.held_lock.confirmed_on().map(|server| PendingConfirmations::new(Holder { session, server }));
+                self.confirmations.is_some()
             }
-            proofs => {
-                let is_confirmed = self.begun.is_confirmed();
-                proofs.iter().filter(|_| is_confirmed).for_each(Proofs::prove);
+            confirmations => {
+                let is_confirmed = self.held_lock.is_confirmed();
+                confirmations.iter().filter(|_| is_confirmed).for_each(PendingConfirmations::prove);
                 is_confirmed
             }
         }
     }
 
     fn release<T>(self, value: T) -> Section<T> {
-        let Self { begun, turn, other_turns, proofs, .. } = self;
-        proofs.iter().for_each(Proofs::expect_release);
-        let (conn, section) = begun.finish(value);
-        proofs.into_iter().for_each(|proofs| proofs.end(was_held(section.error.as_ref())));
+        let Self { held_lock, turn, other_turns, confirmations, .. } = self;
+        confirmations.iter().for_each(PendingConfirmations::expect_release);
+        let (conn, section) = held_lock.finish(value);
+        confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held(section.error.as_ref())));
         // Before the turn ends, because the next thread may need this connection.
         drop(conn);
         drop((turn, other_turns));
@@ -141,21 +145,21 @@ where
     /// Ends the section after a panic of the closure. Nothing panics here again.
     pub(super) fn end_after_panic(self) {
         self.expect_end();
-        let Self { begun, turn, other_turns, proofs, .. } = self;
-        proofs.iter().for_each(Proofs::expect_release);
-        let (conn, was_held) = begun.end_after_panic();
-        proofs.into_iter().for_each(|proofs| proofs.end(was_held));
+        let Self { held_lock, turn, other_turns, confirmations, .. } = self;
+        confirmations.iter().for_each(PendingConfirmations::expect_release);
+        let (conn, was_held) = held_lock.end_after_panic();
+        confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         drop(conn);
         drop((turn, other_turns));
     }
 
     /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the hand-off.
     fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
-        let Self { begun, turn, chain, proofs, .. } = self;
-        let (Owned(conn), section, hold) = begun.keep(value);
-        let chain = chain.longer();
-        match turn.expect(HAS_TURN).pass(Held { conn, hold, chain, proofs }.into_baton()) {
-            Ok(()) => (section, Some(chain.hand_offs)),
+        let Self { held_lock, turn, count, confirmations, .. } = self;
+        let (Owned(conn), section, hold) = held_lock.keep(value);
+        let count = count.longer();
+        match turn.expect(HAS_TURN).pass(Held { conn, hold, count, confirmations }.into_baton()) {
+            Ok(()) => (section, Some(count.hand_offs)),
             Err((turn, baton)) => {
                 drop(baton);
                 drop(turn);
@@ -168,14 +172,14 @@ where
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
 /// Releases the lock when it is dropped anywhere on its way.
-pub(super) type Baton<M> = ScopeGuard<Held<M>, fn(Held<M>)>;
+pub(super) type HandOff<M> = ScopeGuard<Held<M>, fn(Held<M>)>;
 
 /// A connection whose session holds the lock: the server has just confirmed that, or it is still to be proven.
 pub(super) struct Held<M: ManageConnection> {
     pub(super) conn: PooledConnection<M>,
     pub(super) hold: Hold,
-    pub(super) chain: Chain,
-    pub(super) proofs: Option<Proofs>,
+    pub(super) count: HandOffCount,
+    pub(super) confirmations: Option<PendingConfirmations>,
 }
 
 impl<M> Held<M>
@@ -183,12 +187,12 @@ where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
 {
-    pub(super) fn into_baton(self) -> Baton<M> {
+    pub(super) fn into_baton(self) -> HandOff<M> {
         scopeguard::guard(self, |held| {
-            let Self { mut conn, hold, proofs, .. } = held;
-            proofs.iter().for_each(Proofs::expect_release);
+            let Self { mut conn, hold, confirmations, .. } = held;
+            confirmations.iter().for_each(PendingConfirmations::expect_release);
             let was_held = release_kept(&mut conn, hold);
-            proofs.into_iter().for_each(|proofs| proofs.end(was_held));
+            confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         })
     }
 }
@@ -196,26 +200,30 @@ where
 /// The session that holds the lock, as other sessions of the same server see it.
 pub(super) struct Holder {
     pub(super) session: ConnectionId,
-    pub(super) server: ServerRun,
+    pub(super) server: ServerIncarnation,
 }
 
-pub(super) type Proofs = Group<Holder>;
+pub(super) type PendingConfirmations = Group<Holder>;
 
 /// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it asks by itself.
 const PATIENCE: Duration = Duration::from_millis(5);
 /// After this, it asks again, if no connection was idle, or the answer decided nothing.
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// One answer for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
-const MOST_UNPROVEN: u32 = 7;
+const MAX_UNCONFIRMED: u32 = 7;
 
 /// Whether a section that took this long can be handed off before its proof.
-pub(super) fn may_join(proofs: &Proofs, held: Duration) -> bool {
-    held < PATIENCE && proofs.unproven() < MOST_UNPROVEN
+pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> bool {
+    held < PATIENCE && confirmations.unproven() < MAX_UNCONFIRMED
 }
 
 /// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind it, because any session
 /// may ask for the holder of a lock.
-pub(super) fn wait_for_proof<M>(member: &Member<Holder>, name: &LockName, pool: &Pool<M>) -> Option<NamedLockError>
+pub(super) fn wait_for_confirmation<M>(
+    member: &Member<Holder>,
+    name: &LockName,
+    pool: &Pool<M>,
+) -> Option<NamedLockError>
 where
     M: ManageConnection,
     PooledConnection<M>: NamedLockConnection,
@@ -237,6 +245,6 @@ where
             Some(false) => member.disprove(),
             None => {}
         }
-        pause = LONGEST_PAUSE.min(pause * 2);
+        pause = MAX_BACKOFF.min(pause * 2);
     }
 }

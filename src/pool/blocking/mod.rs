@@ -10,7 +10,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use diesel::r2d2::{CustomizeConnection, ManageConnection, Pool, PooledConnection};
 
 pub use self::{clean_sessions::CleanSessions, guard::PooledGuard};
-use self::{hand_off::Baton, section::PooledSection};
+use self::{hand_off::HandOff, section::PooledSection};
 use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     driver::{
@@ -95,7 +95,7 @@ use crate::{
 pub struct NamedLockPool<M: ManageConnection>(Arc<Shared<M>>);
 
 struct Shared<M: ManageConnection> {
-    queue: Queue<LockName, Baton<M>>,
+    queue: Queue<LockName, HandOff<M>>,
     options: NamedLockPoolBuilder<M>,
 }
 

@@ -7,14 +7,14 @@ use scopeguard::ScopeGuard;
 
 use super::{
     NamedLockPool, NamedLockPoolBuilder,
-    hand_off::{Baton, BegunPooled, Entered, Held, Turn},
+    hand_off::{HandOff, Held, HeldPooledLock, PooledLock, Turn},
 };
 use crate::{
     driver::status::NamedLockConnection,
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
-    pool::protocol::{Chain, Waited, timed_out_in_queue},
+    pool::protocol::{HandOffCount, Waited, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
     section::{acquire::Request, outcome::Section},
 };
@@ -24,7 +24,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 /// A section that waits for its lock, with the time that it has spent so far.
 pub(super) struct PooledSection<'a, M: ManageConnection> {
-    queue: &'a Queue<LockName, Baton<M>>,
+    queue: &'a Queue<LockName, HandOff<M>>,
     options: &'a NamedLockPoolBuilder<M>,
     lock: &'a NamedLock,
     request: Request,
@@ -49,22 +49,22 @@ where
         trusted: fn(&T) -> bool,
     ) -> Result<Section<T>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (entered, value) = self.enter(true)?.run(|begun| work(begun.conn()));
+        let (pooled, value) = self.enter(true)?.run(|held_lock| work(held_lock.conn()));
         let is_trusted = trusted(&value);
-        Ok(entered.leave(options, names, value, is_trusted))
+        Ok(pooled.release_or_hand_off(options, names, value, is_trusted))
     }
 
     /// Waits until it is its turn and the lock is held. `may_be_unproven` says whether the lock may be handed to it before it is proven to be
     /// held, if the pool confirms in groups.
-    pub(super) fn enter(mut self, may_be_unproven: bool) -> Result<Entered<M>, NamedLockError> {
+    pub(super) fn enter(mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
-        let entered =
+        let pooled =
             self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_not_begun(names, error))?;
-        let (entered, ()) = entered.run(|begun| hand_offs.report_waited(names, begun.waited(), self.spent));
-        Ok(entered)
+        let (pooled, ()) = pooled.run(|held_lock| hand_offs.report_waited(names, held_lock.waited(), self.spent));
+        Ok(pooled)
     }
 
-    fn wait_and_begin(&mut self, may_be_unproven: bool) -> Result<Entered<M>, NamedLockError> {
+    fn wait_and_begin(&mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (first, others) = self.lock.names().split_first().expect("a lock has a name");
         let hands_off = self.options.hand_offs.are_for(self.lock, &self.request);
         let takes_baton = hands_off && (may_be_unproven || !self.options.hand_offs.group_confirmation);
@@ -75,19 +75,23 @@ where
         let turn_of = |name| self.wait_for_turn(name, false).map(|(turn, _)| turn);
         let other_turns = others.iter().map(turn_of).collect::<Result<Vec<_>, _>>()?;
         self.spent.in_queue = self.request.deadline.elapsed();
-        let (begun, chain, proofs) = match baton.map(ScopeGuard::into_inner) {
-            Some(Held { conn, hold, chain, proofs }) => {
-                (section::resume(Owned(conn), hold, self.spent.in_queue), chain, proofs)
+        let (held_lock, count, confirmations) = match baton.map(ScopeGuard::into_inner) {
+            Some(Held { conn, hold, count, confirmations }) => {
+                (section::resume(Owned(conn), hold, self.spent.in_queue), count, confirmations)
             }
-            None => (self.begin(turn.iter().chain(&other_turns))?, Chain::new(), None),
+            None => (self.begin(turn.iter().chain(&other_turns))?, HandOffCount::new(), None),
         };
-        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(begun.session().get()));
+        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(held_lock.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
-        Ok(Entered { begun, turn, other_turns, chain, proofs, hands_off })
+        Ok(PooledLock { held_lock, turn, other_turns, count, confirmations, hands_off })
     }
 
-    fn wait_for_turn(&self, name: &LockName, takes_baton: bool) -> Result<(Turn<M>, Option<Baton<M>>), NamedLockError> {
+    fn wait_for_turn(
+        &self,
+        name: &LockName,
+        takes_baton: bool,
+    ) -> Result<(Turn<M>, Option<HandOff<M>>), NamedLockError> {
         let deadline = self.request.deadline;
         self.queue.enter(name, deadline.instant(), takes_baton).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
@@ -126,7 +130,7 @@ where
     fn begin<'t>(
         &mut self,
         turns: impl Iterator<Item = &'t Turn<M>> + Clone,
-    ) -> Result<BegunPooled<M>, NamedLockError> {
+    ) -> Result<HeldPooledLock<M>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.options.pool.max_size();
         let expect_within = |time: Duration| {
@@ -139,7 +143,7 @@ where
             expect_within(deadline.at_most(Duration::MAX));
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             match section::begin(conn, self.lock.locks().clone(), request) {
-                Ok(begun) => return Ok(begun),
+                Ok(held_lock) => return Ok(held_lock),
                 Err((_, NamedLockError::Broken { .. })) if others > 0 && !deadline.has_expired() => {
                     others -= 1;
                 }

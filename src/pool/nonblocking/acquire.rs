@@ -14,27 +14,27 @@ use tokio::{
 use super::{
     Shared,
     connection_pool::ConnectionPool,
-    hand_off::{Entered, Rescue, Turn},
+    hand_off::{KillOnDrop, PooledLock, Turn},
 };
 use crate::{
     driver::ANSWER_LIMIT,
     lock::{
         NamedLock,
         nonblocking::{
-            cancel::Armed,
-            section::{Begun, NotBegun, begin_on},
+            cancel::CloseOnDrop,
+            section::{AcquireFailure, HeldLock, begin_on},
         },
         owned::Owned,
     },
     name::slots::Wanted,
-    pool::protocol::Chain,
+    pool::protocol::HandOffCount,
     section::{acquire::Request, hold::Hold},
 };
 
 /// How often the task checks whether anybody still wants its lock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-type Acquired<C> = Result<Begun<Owned<C>>, NotBegun<Owned<C>>>;
+type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
 
 /// The turn for the first name, if the section needs one, and those for the other names.
 pub(super) type Turns<P> = (Option<Turn<P>>, Vec<Turn<P>>);
@@ -48,7 +48,7 @@ pub(super) async fn acquire<P: ConnectionPool>(
     turns: &mut Turns<P>,
 ) -> Acquired<P::Connection> {
     let hands_off = shared.hand_offs.are_for(lock, &request);
-    let armed = Armed::new(Owned(conn), Hold::new(lock.locks().clone())).lingering();
+    let armed = CloseOnDrop::new(Owned(conn), Hold::new(lock.locks().clone())).lingering();
     // A future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
         if let Ok(runtime) = Handle::try_current() {
@@ -71,14 +71,14 @@ async fn finish<P: ConnectionPool>(
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
     // The connection may be dead, and no caller could cancel this wait.
     let until = Instant::now() + ANSWER_LIMIT;
-    let begun = loop {
+    let held_lock = loop {
         match timeout(CHECK_INTERVAL, &mut pending).await {
-            Ok(Ok(begun)) => break begun,
-            Ok(Err(not_begun)) => return drop(not_begun.into_parts()),
+            Ok(Ok(held_lock)) => break held_lock,
+            Ok(Err(failure)) => return drop(failure.into_parts()),
             Err(_) if is_single && Instant::now() < until && shared.queue.waiting(&lock.names()[0]) > 0 => {}
             Err(_) => return,
         }
     };
-    let rescue = Rescue::new(&shared, begun.session(), begun.locks());
-    Entered { begun, rescue, turn, other_turns, chain: Chain::new(), hands_off }.pass_on().await;
+    let kill_on_drop = KillOnDrop::new(&shared, held_lock.session(), held_lock.locks());
+    PooledLock { held_lock, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;
 }

@@ -8,7 +8,7 @@ use std::{
 
 use diesel::result::QueryResult;
 
-use super::{NamedLockPool, connection_pool::ConnectionPool, hand_off::Entered, section::PooledSection};
+use super::{NamedLockPool, connection_pool::ConnectionPool, hand_off::PooledLock, section::PooledSection};
 use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::nonblocking::{
@@ -28,7 +28,7 @@ use crate::{
 /// is dropped, the session is killed, and then it is the next task's turn.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
 pub struct PooledGuard<P: ConnectionPool> {
-    entered: Entered<P>,
+    pooled: PooledLock<P>,
     locks: NamedLockPool<P>,
     lock: NamedLock,
 }
@@ -43,8 +43,8 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     ///
     /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
     pub async fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<P>, NamedLockError> {
-        let entered = PooledSection::new(self, lock.clone().into())?.enter().await?;
-        Ok(PooledGuard { entered, locks: self.clone(), lock: lock.clone() })
+        let pooled = PooledSection::new(self, lock.clone().into())?.enter().await?;
+        Ok(PooledGuard { pooled, locks: self.clone(), lock: lock.clone() })
     }
 }
 
@@ -55,8 +55,8 @@ impl<P: ConnectionPool> PooledGuard<P> {
     ///
     /// Returns the errors of [`NamedLockGuard::release`](crate::nonblocking::NamedLockGuard::release).
     pub async fn release(self) -> Result<(), NamedLockError> {
-        let Self { entered, locks, lock } = self;
-        entered.leave(&locks.0.hand_offs, lock.names(), ()).await.error.map_or(Ok(()), Err)
+        let Self { pooled, locks, lock } = self;
+        pooled.release_or_hand_off(&locks.0.hand_offs, lock.names(), ()).await.error.map_or(Ok(()), Err)
     }
 
     /// Runs `work` inside a transaction, like [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction).
@@ -76,7 +76,7 @@ impl<P: ConnectionPool> PooledGuard<P> {
             + 'a,
         'a: 'c,
     {
-        transaction(self.entered.begun.conn(), work)
+        transaction(self.pooled.held_lock.conn(), work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -87,7 +87,7 @@ impl<P: ConnectionPool> PooledGuard<P> {
     ///
     /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
     pub async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.entered.begun.still_holds().await
+        self.pooled.held_lock.still_holds().await
     }
 
     /// Moves the connection to a new task, which pings it: see
@@ -108,31 +108,31 @@ impl<P: ConnectionPool> PooledGuard<P> {
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.entered.begun.locks().as_slice()
+        self.pooled.held_lock.locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.entered.begun.session()
+        self.pooled.held_lock.session()
     }
 }
 
 impl<P: ConnectionPool> Watchable for PooledGuard<P> {
     fn watched_locks(&self) -> (Names, ConnectionId) {
-        (self.entered.begun.locks().clone(), self.entered.begun.session())
+        (self.pooled.held_lock.locks().clone(), self.pooled.held_lock.session())
     }
 
     async fn longest_idle_time(&mut self) -> QueryResult<Duration> {
-        self.entered.begun.longest_idle_time().await
+        self.pooled.held_lock.longest_idle_time().await
     }
 
     async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.entered.begun.still_holds().await
+        self.pooled.held_lock.still_holds().await
     }
 
     async fn kill(&mut self) {
-        self.entered.begun.kill().await;
+        self.pooled.held_lock.kill().await;
     }
 }
 
@@ -140,13 +140,13 @@ impl<P: ConnectionPool> Deref for PooledGuard<P> {
     type Target = P::Connection;
 
     fn deref(&self) -> &P::Connection {
-        self.entered.begun.conn_ref()
+        self.pooled.held_lock.conn_ref()
     }
 }
 
 impl<P: ConnectionPool> DerefMut for PooledGuard<P> {
     fn deref_mut(&mut self) -> &mut P::Connection {
-        self.entered.begun.conn()
+        self.pooled.held_lock.conn()
     }
 }
 

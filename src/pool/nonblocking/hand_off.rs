@@ -9,46 +9,51 @@ use crate::{
     driver::{nonblocking::Nonblocking, status::nonblocking as status},
     lock::{
         nonblocking::{
-            cancel::{Armed, OwnedConnection},
-            section::{Begun, Finished},
+            cancel::{CloseOnDrop, OwnedConnection},
+            section::{Finished, HeldLock},
         },
         owned::Owned,
     },
     name::{LockName, names::Names},
-    pool::protocol::{Chain, HandOffs},
+    pool::protocol::{HandOffCount, HandOffs},
     queue::{line, tasks::Tasks},
     section::{hold::Hold, kill::kill_holder, log_line, outcome::Section},
     session::ConnectionId,
 };
 
-pub(super) type Turn<P> = line::Turn<LockName, Baton<P>, Tasks>;
+pub(super) type Turn<P> = line::Turn<LockName, HandOff<P>, Tasks>;
 
 /// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is dropped, the connection
 /// is closed.
-pub(super) struct Baton<P: ConnectionPool> {
-    pub(super) armed: Armed<Owned<P::Connection>>,
-    pub(super) chain: Chain,
+pub(super) struct HandOff<P: ConnectionPool> {
+    pub(super) armed: CloseOnDrop<Owned<P::Connection>>,
+    pub(super) count: HandOffCount,
 }
 
 /// A section that holds its lock. If it is dropped, its session is given up before its turns end: in the order of these fields.
-pub(super) struct Entered<P: ConnectionPool> {
-    pub(super) begun: Begun<Owned<P::Connection>>,
-    pub(super) rescue: Rescue<P>,
+pub(super) struct PooledLock<P: ConnectionPool> {
+    pub(super) held_lock: HeldLock<Owned<P::Connection>>,
+    pub(super) kill_on_drop: KillOnDrop<P>,
     /// `None` if another task may acquire such a lock, too.
     pub(super) turn: Option<Turn<P>>,
     pub(super) other_turns: Vec<Turn<P>>,
-    pub(super) chain: Chain,
+    pub(super) count: HandOffCount,
     /// Whether the lock can be handed off at all.
     pub(super) hands_off: bool,
 }
 
-impl<P: ConnectionPool> Entered<P> {
+impl<P: ConnectionPool> PooledLock<P> {
     /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure has dropped may have
     /// left the connection out of step.
-    pub(super) async fn leave<T>(mut self, hand_offs: &HandOffs, names: &[LockName], value: T) -> Section<T> {
+    pub(super) async fn release_or_hand_off<T>(
+        mut self,
+        hand_offs: &HandOffs,
+        names: &[LockName],
+        value: T,
+    ) -> Section<T> {
         let can_pass = self.turn.as_ref().is_some_and(Turn::<P>::can_pass);
-        let is_kept = self.hands_off && hand_offs.may_follow(self.chain) && can_pass && {
-            self.begun.has_no_transaction() && self.begun.is_confirmed().await
+        let is_kept = self.hands_off && hand_offs.may_follow(self.count) && can_pass && {
+            self.held_lock.has_no_transaction() && self.held_lock.is_confirmed().await
         };
         let (section, handed_off) = if is_kept { self.hand_off(value).await } else { (self.end(value).await, None) };
         hand_offs.report_end(names, &section, handed_off);
@@ -74,33 +79,33 @@ impl<P: ConnectionPool> Entered<P> {
     }
 
     async fn end_and<T>(self, value: T, give_back: fn(P::Connection)) -> Section<T> {
-        let Self { begun, mut rescue, turn, other_turns, .. } = self;
-        let Finished { conn: Owned(conn), section, was_killed } = begun.finish(value).await;
+        let Self { held_lock, mut kill_on_drop, turn, other_turns, .. } = self;
+        let Finished { conn: Owned(conn), section, was_killed } = held_lock.finish(value).await;
         if !was_killed {
-            rescue.disarm();
+            kill_on_drop.disarm();
         }
         // Before the turn ends, because the next task may need this connection.
         give_back(conn);
-        drop(rescue);
+        drop(kill_on_drop);
         drop((turn, other_turns));
         section
     }
 
     /// Hands off the lock to the next task, or releases it if that task has left. Returns the number of the hand-off.
     async fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
-        let Self { begun, mut rescue, turn, chain, .. } = self;
-        let (section, armed) = begun.keep(value);
-        let chain = chain.longer();
-        match turn.expect(HAS_TURN).pass(Baton { armed, chain }) {
+        let Self { held_lock, mut kill_on_drop, turn, count, .. } = self;
+        let (section, armed) = held_lock.keep(value);
+        let count = count.longer();
+        match turn.expect(HAS_TURN).pass(HandOff { armed, count }) {
             Ok(()) => {
-                rescue.disarm();
-                (section, Some(chain.hand_offs))
+                kill_on_drop.disarm();
+                (section, Some(count.hand_offs))
             }
             Err((turn, baton)) => {
                 if !release_kept(baton.armed).await {
-                    rescue.disarm();
+                    kill_on_drop.disarm();
                 }
-                drop(rescue);
+                drop(kill_on_drop);
                 drop(turn);
                 (section, None)
             }
@@ -109,10 +114,10 @@ impl<P: ConnectionPool> Entered<P> {
 }
 
 /// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
-async fn release_kept<C: OwnedConnection>(mut armed: Armed<Owned<C>>) -> bool {
+async fn release_kept<C: OwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
     let (conn, hold) = armed.parts();
     let released = hold.release::<Nonblocking, C>(conn).await;
-    log_line::kept_in_vain(hold, &released);
+    log_line::hand_off_unclaimed(hold, &released);
     let was_killed = hold.was_killed();
     drop(armed.disarm());
     was_killed
@@ -125,12 +130,12 @@ const HAS_TURN: &str = "a lock that is handed off is in its turn";
 ///
 /// The id comes from the server itself, which is asked whether that session holds the lock. So it can't be another session behind a proxy. It
 /// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
-pub(super) struct Rescue<P: ConnectionPool> {
+pub(super) struct KillOnDrop<P: ConnectionPool> {
     /// `None` once it is disarmed.
     held: Option<(Arc<Shared<P>>, ConnectionId, Names)>,
 }
 
-impl<P: ConnectionPool> Rescue<P> {
+impl<P: ConnectionPool> KillOnDrop<P> {
     pub(super) fn new(shared: &Arc<Shared<P>>, session: ConnectionId, names: &Names) -> Self {
         Self { held: Some((shared.clone(), session, names.clone())) }
     }
@@ -140,7 +145,7 @@ impl<P: ConnectionPool> Rescue<P> {
     }
 }
 
-impl<P: ConnectionPool> Drop for Rescue<P> {
+impl<P: ConnectionPool> Drop for KillOnDrop<P> {
     fn drop(&mut self) {
         if let (Some((shared, session, names)), Ok(runtime)) = (self.held.take(), Handle::try_current()) {
             runtime.spawn(async move { kill(&shared.pool, session, names).await });
@@ -149,12 +154,12 @@ impl<P: ConnectionPool> Drop for Rescue<P> {
 }
 
 /// How long to wait for a connection.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn kill<P: ConnectionPool>(pool: &P, session: ConnectionId, names: Names) {
     // A statement that outlasts this ends by itself.
-    let Ok(Ok(conn)) = timeout(PATIENCE, pool.get()).await else { return };
-    let mut armed = Armed::new(Owned(conn), Hold::new(names.clone()));
+    let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
+    let mut armed = CloseOnDrop::new(Owned(conn), Hold::new(names.clone()));
     // All of them were acquired by that session.
     let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
     drop(armed.disarm());

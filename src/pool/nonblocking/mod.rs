@@ -9,7 +9,7 @@ pub(crate) mod section;
 use std::{fmt, sync::Arc, time::Duration};
 
 pub use self::{connection_pool::ConnectionPool, guard::PooledGuard};
-use self::{hand_off::Baton, section::PooledSection};
+use self::{hand_off::HandOff, section::PooledSection};
 use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     error::NamedLockError,
@@ -66,7 +66,7 @@ use crate::{
 pub struct NamedLockPool<P: ConnectionPool>(Arc<Shared<P>>);
 
 struct Shared<P: ConnectionPool> {
-    queue: Queue<LockName, Baton<P>, Tasks>,
+    queue: Queue<LockName, HandOff<P>, Tasks>,
     pool: P,
     hand_offs: HandOffs,
 }

@@ -14,21 +14,21 @@ use super::{
     NamedLockPool, Shared,
     acquire::{Turns, acquire},
     connection_pool::ConnectionPool,
-    hand_off::{Baton, Entered, Rescue, Turn},
+    hand_off::{HandOff, KillOnDrop, PooledLock, Turn},
 };
 use crate::{
     error::NamedLockError,
     lock::{
         NamedLock,
         nonblocking::{
-            section::Begun,
+            section::HeldLock,
             transaction::transaction,
             work::{AsyncWork, caught},
         },
         owned::Owned,
     },
     name::LockName,
-    pool::protocol::{Chain, HandOffs, Waited, timed_out_in_queue},
+    pool::protocol::{HandOffCount, HandOffs, Waited, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
 };
@@ -54,9 +54,9 @@ impl<P: ConnectionPool> PooledSection<P> {
         for<'r> F: AsyncFnOnce(&'r mut P::Connection) -> T + AsyncWork<&'r mut P::Connection, T, Future: Send> + Send,
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
-        let mut entered = self.enter().await?;
-        let outcome = caught(async { work(entered.begun.conn()).await }).await;
-        Ok(leave(&shared.hand_offs, lock.names(), entered, outcome).await)
+        let mut pooled = self.enter().await?;
+        let outcome = caught(async { work(pooled.held_lock.conn()).await }).await;
+        Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
     /// The same inside a transaction.
@@ -69,21 +69,21 @@ impl<P: ConnectionPool> PooledSection<P> {
             + Send,
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
-        let mut entered = self.enter().await?;
-        let outcome = caught(transaction(entered.begun.conn(), work)).await;
-        leave(&shared.hand_offs, lock.names(), entered, outcome).await.into_result()
+        let mut pooled = self.enter().await?;
+        let outcome = caught(transaction(pooled.held_lock.conn(), work)).await;
+        release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
     /// Waits until it is its turn and the lock is held.
-    pub(super) async fn enter(mut self) -> Result<Entered<P>, NamedLockError> {
-        let entered = self.wait_and_begin().await;
+    pub(super) async fn enter(mut self) -> Result<PooledLock<P>, NamedLockError> {
+        let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
-        let entered = entered.inspect_err(|error| hand_offs.report_not_begun(names, error))?;
-        hand_offs.report_waited(names, entered.begun.waited(), self.spent);
-        Ok(entered)
+        let pooled = pooled.inspect_err(|error| hand_offs.report_not_begun(names, error))?;
+        hand_offs.report_waited(names, pooled.held_lock.waited(), self.spent);
+        Ok(pooled)
     }
 
-    async fn wait_and_begin(&mut self) -> Result<Entered<P>, NamedLockError> {
+    async fn wait_and_begin(&mut self) -> Result<PooledLock<P>, NamedLockError> {
         let hands_off = self.shared.hand_offs.are_for(&self.lock, &self.request);
         let (turn, baton) = match self.request.is_in_line() {
             true => self.wait_for_turn(0, hands_off).await.map(|(turn, baton)| (Some(turn), baton))?,
@@ -95,23 +95,23 @@ impl<P: ConnectionPool> PooledSection<P> {
         }
         self.spent.in_queue = self.request.deadline.elapsed();
         let mut turns = (turn, other_turns);
-        let (begun, chain) = match baton {
-            Some(Baton { armed, chain }) => (Begun::resume(armed, self.spent.in_queue), chain),
-            None => (self.begin(&mut turns).await?, Chain::new()),
+        let (held_lock, count) = match baton {
+            Some(HandOff { armed, count }) => (HeldLock::resume(armed, self.spent.in_queue), count),
+            None => (self.begin(&mut turns).await?, HandOffCount::new()),
         };
         let (turn, other_turns) = turns;
-        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(begun.session().get()));
+        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(held_lock.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
-        let rescue = Rescue::new(&self.shared, begun.session(), begun.locks());
-        Ok(Entered { begun, rescue, turn, other_turns, chain, hands_off })
+        let kill_on_drop = KillOnDrop::new(&self.shared, held_lock.session(), held_lock.locks());
+        Ok(PooledLock { held_lock, kill_on_drop, turn, other_turns, count, hands_off })
     }
 
     async fn wait_for_turn(
         &self,
         index: usize,
         takes_baton: bool,
-    ) -> Result<(Turn<P>, Option<Baton<P>>), NamedLockError> {
+    ) -> Result<(Turn<P>, Option<HandOff<P>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_baton).await;
         // Without the lock, a turn that comes when the time is up is of no use.
@@ -138,37 +138,37 @@ impl<P: ConnectionPool> PooledSection<P> {
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
     /// restarted.
-    async fn begin(&mut self, turns: &mut Turns<P>) -> Result<Begun<Owned<P::Connection>>, NamedLockError> {
+    async fn begin(&mut self, turns: &mut Turns<P>) -> Result<HeldLock<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.shared.pool.size();
         loop {
             let conn = self.check_out().await?;
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
-            let not_begun = match acquire(&self.shared, conn, &self.lock, request, turns).await {
-                Ok(begun) => return Ok(begun),
-                Err(not_begun) => not_begun,
+            let failure = match acquire(&self.shared, conn, &self.lock, request, turns).await {
+                Ok(held_lock) => return Ok(held_lock),
+                Err(failure) => failure,
             };
-            if not_begun.is_broken() && others > 0 && !deadline.has_expired() {
+            if failure.is_broken() && others > 0 && !deadline.has_expired() {
                 others -= 1;
-                drop(not_begun.into_parts());
+                drop(failure.into_parts());
             } else {
-                return Err(self.spent.add_to(not_begun.with_holder().await.into_parts().1));
+                return Err(self.spent.add_to(failure.with_holder().await.into_parts().1));
             }
         }
     }
 }
 
 /// Ends a section whose closure has returned or panicked.
-async fn leave<P: ConnectionPool, T>(
+async fn release_or_hand_off<P: ConnectionPool, T>(
     hand_offs: &HandOffs,
     names: &[LockName],
-    entered: Entered<P>,
+    pooled: PooledLock<P>,
     outcome: Result<T, Box<dyn Any + Send>>,
 ) -> Section<T> {
     match outcome {
-        Ok(value) => entered.leave(hand_offs, names, value).await,
+        Ok(value) => pooled.release_or_hand_off(hand_offs, names, value).await,
         Err(panic) => {
-            entered.end_after_panic().await;
+            pooled.end_after_panic().await;
             resume_unwind(panic)
         }
     }

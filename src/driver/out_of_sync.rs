@@ -6,7 +6,7 @@ use thiserror::Error as ThisError;
 /// No answer on this connection can be trusted, so nothing is repeated.
 #[derive(Debug, Clone, Copy, ThisError)]
 #[cfg_attr(not(feature = "async"), expect(dead_code))]
-pub(crate) enum OutOfStep {
+pub(crate) enum OutOfSync {
     #[error(
         "connection gave the answer to an earlier statement: a future that used it was probably dropped inside the section"
     )]
@@ -15,14 +15,14 @@ pub(crate) enum OutOfStep {
     Silent,
 }
 
-impl OutOfStep {
+impl OutOfSync {
     pub(crate) fn is(error: &Error) -> bool {
         matches!(error, Error::QueryBuilderError(source) if source.is::<Self>())
     }
 }
 
-impl From<OutOfStep> for Error {
-    fn from(reason: OutOfStep) -> Self {
+impl From<OutOfSync> for Error {
+    fn from(reason: OutOfSync) -> Self {
         Self::QueryBuilderError(Box::new(reason))
     }
 }
