@@ -50,6 +50,8 @@
 //!
 //! * `async`: module `nonblocking`, the same sections on the connections of `diesel-async`. With `default-features = false` and this
 //!   feature, neither a C library nor `r2d2` is linked. `bb8` and `deadpool` include it, and add guards and queues on those pools.
+//! * `mariadb`: everything also on `MariadbConnection` and `AsyncMariadbConnection`, with Diesel 2.4 or later. A `MysqlConnection` to a
+//!   MariaDB server does not need it.
 //! * `migrations`: module `migration`, which runs Diesel's migrations in one process at a time, and `MIGRATIONS`, which
 //!   make this crate's own tables. It brings `diesel_migrations`.
 //! * `quorum`: module `quorum`, one lock over a majority of servers.
@@ -104,7 +106,7 @@ mod time;
 pub use self::deprecated::*;
 #[cfg(feature = "blocking")]
 pub use self::{
-    driver::status::NamedLockConnection,
+    driver::status::{AnyConnection, NamedLockConnection},
     lock::blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
 };
 pub use self::{

@@ -27,9 +27,13 @@
 //! [The guide](crate::docs::nonblocking#cancellation) says how soon, and why not to cancel a single statement.
 
 pub use crate::{
-    driver::status::nonblocking::NamedLockConnection,
+    driver::status::nonblocking::{AnyConnection, NamedLockConnection},
     lock::nonblocking::{
-        NamedLock, cancel::OwnedConnection, ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard,
+        NamedLock,
+        cancel::{AnyOwnedConnection, OwnedConnection},
+        ext::NamedLockExt,
+        guard::NamedLockGuard,
+        keep_alive::WatchedGuard,
         work::AsyncWork,
     },
 };

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
-use diesel::{MysqlConnection, prelude::*, select};
+use diesel::{prelude::*, select};
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
 use test_server::Server;
 
 use sql::{coalesce, get_lock, is_used_lock, release_lock};
+use testkit::backend::DbConnection;
 
 mod sql {
     use diesel::{declare_sql_function, sql_types::*};
@@ -24,12 +25,12 @@ mod sql {
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn connect() -> MysqlConnection {
-    MysqlConnection::establish(Server::shared().url()).expect("a connection to the test server")
+fn connect() -> DbConnection {
+    DbConnection::establish(Server::shared().url()).expect("a connection to the test server")
 }
 
 /// How often `work` allocates the second time: the first prepares the statements.
-fn allocations(work: impl Fn(&mut MysqlConnection)) -> u64 {
+fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
     let mut conn = connect();
     work(&mut conn);
     allocation_counter::measure(|| work(&mut conn)).count_total

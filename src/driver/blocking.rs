@@ -9,29 +9,30 @@ use std::{
 
 use diesel::{
     connection::TransactionManager,
-    deserialize::FromSqlRow,
     expression::QueryMetadata,
     mysql::Mysql,
-    query_builder::{Query, QueryFragment, QueryId},
+    query_builder::Query,
     result::{Error, QueryResult},
 };
 
 use super::{
     Driver, cache,
     retry::{Failed, error_number},
-    status::{self, NamedLockConnection},
+    status::{self, AnyConnection},
 };
 use crate::statement::{
     Select, Statement,
+    backend::{FromRow, Mariadb, NamedLockBackend, Sql},
     session::{KillOwn, kill_own},
 };
 
 pub(crate) struct Blocking;
 
-impl<C: NamedLockConnection> Driver<C> for Blocking {
+impl<C: AnyConnection> Driver<C> for Blocking {
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>,
     {
         query(conn, statement, |_, error| error)
     }
@@ -40,26 +41,28 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
     where
         Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>,
     {
         query(conn, statement, |conn, error| Failed { number: ready(error_number::<Self, C>(conn, &error)), error })
     }
 
-    async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
-        conn.execute_returning_count(&statement).map(drop)
+    async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
+        conn.execute_returning_count(&C::Backend::statement(statement)).map(drop)
     }
 
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + QueryFragment<Mysql> + QueryId,
-        R: FromSqlRow<Q::SqlType, Mysql>,
+        Q: Query + Sql,
+        R: FromRow<Q::SqlType>,
         Mysql: QueryMetadata<Q::SqlType>,
+        Mariadb: QueryMetadata<Q::SqlType>,
     {
-        let rows = conn.load(query)?;
-        rows.map(|row| R::build_from_row(&row?).map_err(Error::DeserializationError)).collect()
+        let rows = C::Backend::load(conn, query)?;
+        rows.map(|row| C::Backend::read(&row?)).collect()
     }
 
-    async fn change<S: QueryFragment<Mysql> + QueryId>(conn: &mut C, statement: S) -> QueryResult<usize> {
-        conn.execute_returning_count(&statement)
+    async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize> {
+        conn.execute_returning_count(&C::Backend::statement(statement))
     }
 
     fn clear_cache(conn: &mut C) {
@@ -105,25 +108,27 @@ impl<C: NamedLockConnection> Driver<C> for Blocking {
     }
 }
 
-fn query<C: NamedLockConnection, S: Statement, E>(
+fn query<C: AnyConnection, S: Statement, E>(
     conn: &mut C,
     statement: &S,
     explain: impl FnOnce(&mut C, Error) -> E,
 ) -> Result<S::Answer, E>
 where
     Mysql: QueryMetadata<S::SqlType>,
+    Mariadb: QueryMetadata<S::SqlType>,
 {
     let send = |conn: &mut C| first_row(conn, statement).map_err(|error| explain(conn, error));
     let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { send(conn) };
     row.map(|row| statement.read(row))
 }
 
-fn first_row<C: NamedLockConnection, S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Row>
+fn first_row<C: AnyConnection, S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Row>
 where
     Mysql: QueryMetadata<S::SqlType>,
+    Mariadb: QueryMetadata<S::SqlType>,
 {
-    let row = conn.load(Select(statement))?.next().ok_or(Error::NotFound)??;
-    S::Row::build_from_row(&row).map_err(Error::DeserializationError)
+    let row = C::Backend::load(conn, Select(statement))?.next().ok_or(Error::NotFound)??;
+    C::Backend::read(&row)
 }
 
 /// Returns the output of a future that never waits, like those of [`Blocking`].

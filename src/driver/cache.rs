@@ -5,19 +5,19 @@
 
 use diesel::{
     connection::CacheSize,
-    mysql::Mysql,
     query_builder::{AstPass, QueryFragment, QueryId},
     result::QueryResult,
 };
 use scopeguard::ScopeGuard;
 
-use super::status::NamedLockConnection;
+use super::status::AnyConnection;
+use crate::statement::backend::NamedLockBackend;
 
 /// `KILL QUERY` may interrupt the probe, too.
 const PROBE_ATTEMPTS: usize = 10;
 
 /// Sends a cached query, and empties the cache if that fails.
-pub(super) fn clear_on_error<C: NamedLockConnection, T, E>(
+pub(super) fn clear_on_error<C: AnyConnection, T, E>(
     conn: &mut C,
     send: impl FnOnce(&mut C) -> Result<T, E>,
 ) -> Result<T, E> {
@@ -31,7 +31,7 @@ pub(super) fn clear_on_error<C: NamedLockConnection, T, E>(
 /// Empties the cache. If its setting can't be found out, it stays off, which is slower but never wrong.
 ///
 /// The probe overwrites the server's record of the last error.
-pub(crate) fn clear<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
     let was_on = {
         let mut conn = scopeguard::guard(&mut *conn, switch_off);
         (0..PROBE_ATTEMPTS).find_map(|_| is_on(*conn).ok())
@@ -41,12 +41,12 @@ pub(crate) fn clear<C: NamedLockConnection>(conn: &mut C) {
     }
 }
 
-fn switch_off<C: NamedLockConnection>(conn: &mut C) {
+fn switch_off<C: AnyConnection>(conn: &mut C) {
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
 }
 
 /// Both probes have the same key. So with a cache, the first is executed twice, and only the second would affect a row.
-fn is_on<C: NamedLockConnection>(conn: &mut C) -> QueryResult<bool> {
+fn is_on<C: AnyConnection>(conn: &mut C) -> QueryResult<bool> {
     conn.execute_returning_count(&Probe("SET @diesel_named_lock_probe = 0"))?;
     Ok(conn.execute_returning_count(&Probe("SELECT 1 LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)
 }
@@ -54,8 +54,8 @@ fn is_on<C: NamedLockConnection>(conn: &mut C) -> QueryResult<bool> {
 #[derive(QueryId)]
 struct Probe(&'static str);
 
-impl QueryFragment<Mysql> for Probe {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for Probe {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql(self.0);
         Ok(())
     }

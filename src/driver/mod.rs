@@ -15,16 +15,13 @@ pub(crate) mod transaction;
 
 use std::time::Duration;
 
-use diesel::{
-    deserialize::FromSqlRow,
-    expression::QueryMetadata,
-    mysql::Mysql,
-    query_builder::{Query, QueryFragment, QueryId},
-    result::QueryResult,
-};
+use diesel::{expression::QueryMetadata, mysql::Mysql, query_builder::Query, result::QueryResult};
 
 use self::retry::{Failed, error_number};
-use crate::statement::Statement;
+use crate::statement::{
+    Statement,
+    backend::{FromRow, Mariadb, Sql},
+};
 
 /// How long a server may take for an answer, beyond a wait for a lock, before its connection counts as dead.
 pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
@@ -40,13 +37,15 @@ pub(crate) trait Driver<C> {
     /// Sends a question and reads its answer. If it fails, what the connection has prepared is dropped.
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
-        Mysql: QueryMetadata<S::SqlType>;
+        Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>;
 
     /// The same, and a failure comes with the server's error number.
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
     where
         Self: Sized,
         Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>,
     {
         match Self::query(conn, statement).await {
             Ok(answer) => Ok(answer),
@@ -55,17 +54,18 @@ pub(crate) trait Driver<C> {
     }
 
     /// Executes a statement that has no answer.
-    async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()>;
+    async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()>;
 
     /// Sends a query that is not cached, and reads all its rows.
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + QueryFragment<Mysql> + QueryId,
-        R: FromSqlRow<Q::SqlType, Mysql>,
-        Mysql: QueryMetadata<Q::SqlType>;
+        Q: Query + Sql,
+        R: FromRow<Q::SqlType>,
+        Mysql: QueryMetadata<Q::SqlType>,
+        Mariadb: QueryMetadata<Q::SqlType>;
 
     /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
-    async fn change<S: QueryFragment<Mysql> + QueryId>(conn: &mut C, statement: S) -> QueryResult<usize>;
+    async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize>;
 
     /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read. libmysqlclient would otherwise
     /// return the same error for ever.

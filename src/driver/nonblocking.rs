@@ -10,10 +10,9 @@ use std::{
 };
 
 use diesel::{
-    deserialize::{self, FromSqlRow},
     expression::QueryMetadata,
     mysql::Mysql,
-    query_builder::{Query, QueryFragment, QueryId},
+    query_builder::Query,
     result::{Error, QueryResult},
     row::Row,
     sql_types::{BigInt, Unsigned},
@@ -28,7 +27,7 @@ use tokio::{
 use super::{
     ANSWER_LIMIT, Driver,
     out_of_sync::OutOfSync,
-    status::nonblocking::{self as status, NamedLockConnection},
+    status::nonblocking::{self as status, AnyConnection},
 };
 use crate::{
     name::{
@@ -39,6 +38,7 @@ use crate::{
     statement::{
         SelectWithNonce, Statement,
         acquire::{GetLock, GetLockOrAskOnce},
+        backend::{FromRow, Mariadb, NamedLockBackend, Sql},
         hang_up::WithoutTypes,
         holder::WhoHolds,
         session::{KillOwn, Ping, kill_own},
@@ -53,12 +53,13 @@ const KILL_LIMIT: Duration = Duration::from_secs(1);
 /// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfSync).
 pub(crate) struct Nonblocking;
 
-impl<C: NamedLockConnection> Driver<C> for Nonblocking {
+impl<C: AnyConnection> Driver<C> for Nonblocking {
     const IS_ASYNC: bool = true;
 
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>,
     {
         let number = next_number();
         let row = first_row(conn, SelectWithNonce { statement, number });
@@ -69,8 +70,8 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
         answer.inspect_err(|error| mark_if_out_of_sync(conn, error))
     }
 
-    async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
-        let executed = in_time(Duration::ZERO, conn.execute_returning_count(statement)).await;
+    async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
+        let executed = in_time(Duration::ZERO, conn.execute_returning_count(C::Backend::statement(statement))).await;
         executed.map(drop).inspect_err(|error| mark_if_out_of_sync(conn, error))
     }
 
@@ -78,22 +79,23 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
     /// So if a question right before the query is answered in step, the query is, too.
     async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + QueryFragment<Mysql> + QueryId,
-        R: FromSqlRow<Q::SqlType, Mysql>,
+        Q: Query + Sql,
+        R: FromRow<Q::SqlType>,
         Mysql: QueryMetadata<Q::SqlType>,
+        Mariadb: QueryMetadata<Q::SqlType>,
     {
         check_in_sync(conn).await?;
-        let mut rows = pin!(conn.load(query).await?);
+        let mut rows = pin!(C::Backend::load_async(conn, query).await?);
         let mut read = Vec::new();
         // Read to the end: unread rows would be in the way of the next statement.
         while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
-            read.push(R::build_from_row(&row?).map_err(Error::DeserializationError));
+            read.push(C::Backend::read(&row?));
         }
         read.into_iter().collect()
     }
 
-    async fn change<S: QueryFragment<Mysql> + QueryId>(conn: &mut C, statement: S) -> QueryResult<usize> {
-        conn.execute_returning_count(statement).await
+    async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize> {
+        conn.execute_returning_count(C::Backend::statement(statement)).await
     }
 
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {
@@ -141,7 +143,7 @@ impl<C: NamedLockConnection> Driver<C> for Nonblocking {
     }
 }
 
-fn mark_if_out_of_sync<C: NamedLockConnection>(conn: &mut C, error: &Error) {
+fn mark_if_out_of_sync<C: AnyConnection>(conn: &mut C, error: &Error) {
     if OutOfSync::is(error) {
         status::mark_broken(conn);
     }
@@ -153,26 +155,25 @@ fn next_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-async fn check_in_sync<C: NamedLockConnection>(conn: &mut C) -> QueryResult<()> {
+async fn check_in_sync<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     Nonblocking::query(conn, &Ping).await
 }
 
-async fn first_row<C: NamedLockConnection, S: Statement>(
+async fn first_row<C: AnyConnection, S: Statement>(
     conn: &mut C,
     question: SelectWithNonce<'_, S>,
 ) -> QueryResult<(u64, S::Row)> {
-    let mut rows = pin!(conn.load(question).await?);
+    let mut rows = pin!(C::Backend::load_async(conn, question).await?);
     let mut answer = Err(Error::NotFound);
     // Read to the end: unread rows would be in the way of the next statement.
     while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
-        answer = read::<S>(&row?).map_err(Error::DeserializationError);
+        answer = read::<S, _>(&row?);
     }
     answer
 }
 
-fn read<'a, S: Statement>(row: &impl Row<'a, Mysql>) -> deserialize::Result<(u64, S::Row)> {
-    let number = FromSqlRow::<Unsigned<BigInt>, Mysql>::build_from_row(&row.partial_row(0..1))?;
-    Ok((number, S::Row::build_from_row(&row.partial_row(1..row.field_count()))?))
+fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> QueryResult<(u64, S::Row)> {
+    Ok((DB::read::<Unsigned<BigInt>, _>(&row.partial_row(0..1))?, DB::read(&row.partial_row(1..row.field_count()))?))
 }
 
 /// Awaits the answer to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
@@ -192,7 +193,7 @@ async fn in_time<T>(wait: Duration, answer: impl Future<Output = QueryResult<T>>
 ///
 /// This works if one of the statements of an acquire is prepared. Otherwise, the server is asked to kill the session. But that can't be sent
 /// while rows arrive, and is not read while the session waits for a lock.
-pub(crate) fn close<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn close<C: AnyConnection>(conn: &mut C) {
     let name = LockName::new("closed").expect("it is short");
     let (lock, names) = (GetLock { name: &name, seconds: 0 }, slice::from_ref(&name));
     let slots = Slots::new(FamilyKind::Permits, &name, 1, Wanted::All);
@@ -212,8 +213,8 @@ pub(crate) fn close<C: NamedLockConnection>(conn: &mut C) {
     let _ = poll_once(unconstrained(conn.batch_execute(&kill_own())));
 }
 
-fn hang_up<C: NamedLockConnection, S: Statement>(conn: &mut C, prepared: &S) {
-    let _ = poll_once(conn.execute_returning_count(WithoutTypes(prepared)));
+fn hang_up<C: AnyConnection, S: Statement>(conn: &mut C, prepared: &S) {
+    let _ = poll_once(conn.execute_returning_count(C::Backend::statement(WithoutTypes(prepared))));
 }
 
 /// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect outside a runtime.

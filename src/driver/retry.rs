@@ -5,13 +5,13 @@ use std::{iter::Map, ops::Range, time::Duration};
 use diesel::{
     expression::QueryMetadata,
     mysql::Mysql,
-    query_builder::{QueryFragment, QueryId},
     result::{DatabaseErrorKind, Error, QueryResult},
 };
 
 use super::{Driver, out_of_sync::OutOfSync};
 use crate::statement::{
     Statement,
+    backend::{Mariadb, Sql},
     session::{ErrorNumber, GET_DIAGNOSTICS, NOT_RECORDED},
 };
 
@@ -103,6 +103,7 @@ pub(crate) async fn query_with_retry<D: Driver<C>, C, S: Statement>(
 ) -> QueryResult<S::Answer>
 where
     Mysql: QueryMetadata<S::SqlType>,
+    Mariadb: QueryMetadata<S::SqlType>,
 {
     retry!(D, conn, AnyError, D::query(conn, statement).await)
 }
@@ -110,7 +111,7 @@ where
 pub(crate) async fn execute_with_retry<D, C, S>(conn: &mut C, statement: S) -> QueryResult<()>
 where
     D: Driver<C>,
-    S: QueryFragment<Mysql> + QueryId + Copy + 'static,
+    S: Sql + Copy + 'static,
 {
     retry!(D, conn, AnyError, D::execute(conn, statement).await.inspect_err(|_| D::clear_cache(conn)))
 }

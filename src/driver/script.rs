@@ -3,10 +3,9 @@
 use std::{any::Any, collections::HashMap, panic::resume_unwind, time::Duration};
 
 use diesel::{
-    deserialize::FromSqlRow,
     expression::QueryMetadata,
     mysql::Mysql,
-    query_builder::{Query, QueryFragment, QueryId},
+    query_builder::Query,
     result::{DatabaseErrorKind, Error, QueryResult},
 };
 
@@ -15,6 +14,7 @@ use crate::{
     session::ConnectionId,
     statement::{
         Statement,
+        backend::{FromRow, Mariadb, Sql},
         session::{Kill, ROLLBACK, SetTimeouts},
     },
 };
@@ -237,6 +237,7 @@ impl Driver<Play> for Script {
     async fn query<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
+        Mariadb: QueryMetadata<S::SqlType>,
     {
         let answer = match play.fate(|| statement.lies().len()) {
             Fate::Honest => Some(statement.honest(&mut play.server)),
@@ -252,7 +253,7 @@ impl Driver<Play> for Script {
         Ok(*answer.downcast().expect("an answer to this statement"))
     }
 
-    async fn execute<S: QueryFragment<Mysql> + QueryId + 'static>(play: &mut Play, statement: S) -> QueryResult<()> {
+    async fn execute<S: Sql + 'static>(play: &mut Play, statement: S) -> QueryResult<()> {
         let kill = (&statement as &dyn Any).downcast_ref::<Kill>();
         let fate = play.fate(|| 0);
         play.said.push(if kill.is_some() { Said::KillOther } else { Said::Else });
@@ -271,14 +272,15 @@ impl Driver<Play> for Script {
 
     async fn rows<Q, R>(_: &mut Play, _: Q) -> QueryResult<Vec<R>>
     where
-        Q: Query + QueryFragment<Mysql> + QueryId,
-        R: FromSqlRow<Q::SqlType, Mysql>,
+        Q: Query + Sql,
+        R: FromRow<Q::SqlType>,
         Mysql: QueryMetadata<Q::SqlType>,
+        Mariadb: QueryMetadata<Q::SqlType>,
     {
         unreachable!("{NO_PART}")
     }
 
-    async fn change<S: QueryFragment<Mysql> + QueryId>(_: &mut Play, _: S) -> QueryResult<usize> {
+    async fn change<S: Sql>(_: &mut Play, _: S) -> QueryResult<usize> {
         unreachable!("{NO_PART}")
     }
 

@@ -9,6 +9,8 @@ use diesel::{
     result::QueryResult,
 };
 
+use crate::statement::backend::NamedLockBackend;
+
 /// A Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
 ///
 /// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that accept any of them:
@@ -22,48 +24,63 @@ use diesel::{
 ///     conn.with_named_lock("shop:stock", Duration::from_secs(5), |conn| Ok(()))
 /// }
 /// ```
+///
+/// It implies the backend `Mysql`, so such a function can send its own queries. For `MariadbConnection`, write `NamedLockConnection<Mariadb>`,
+/// and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no blocking Diesel connection to MySQL or MariaDB",
-    label = "named locks need one",
-    note = "of a pooled connection, pass `&mut conn`, not the pool: `pool.get()?`",
-    note = "connections of `diesel-async` are not blocking: use module `nonblocking` (feature `async`)"
+    message = "`{Self}` is not a blocking Diesel connection with the backend `{DB}`",
+    note = "pass a connection from `pool.get()?`, not the pool itself",
+    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)"
 )]
-pub trait NamedLockConnection: LoadConnection<Backend = Mysql> {}
+pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: LoadConnection<Backend = DB> {}
 
-impl<C: LoadConnection<Backend = Mysql>> NamedLockConnection for C {}
+impl<C: AnyConnection> NamedLockConnection<C::Backend> for C {}
+
+/// A [`NamedLockConnection`] of any supported backend: `Mysql`, or with the feature `mariadb` also `Mariadb`.
+///
+/// The functions of this crate take it. There is nothing to implement.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a blocking Diesel connection that supports named locks",
+    note = "pass a connection from `pool.get()?`, not the pool itself",
+    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)",
+    note = "for `MariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
+)]
+pub trait AnyConnection: LoadConnection<Backend: NamedLockBackend> {}
+
+impl<C: LoadConnection<Backend: NamedLockBackend>> AnyConnection for C {}
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
 /// # Errors
 ///
 /// Returns `BrokenTransactionManager` if Diesel no longer knows.
-pub(crate) fn depth<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u32> {
+pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     let depth = depth_with_test(conn)?;
     Ok(depth - u32::from(is_in_test_transaction(conn)))
 }
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
-pub(crate) fn is_in_test_transaction<C: NamedLockConnection>(conn: &mut C) -> bool {
+pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
     // Diesel calls a connection with an open transaction "not broken" only in this case.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-fn depth_with_test<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u32> {
+fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     let depth = C::TransactionManager::transaction_manager_status_mut(conn).transaction_depth()?;
     Ok(depth.map_or(0, Into::into))
 }
 
 /// Makes Diesel believe that no transaction is open.
-pub(crate) fn set_no_transaction<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *C::TransactionManager::transaction_manager_status_mut(conn) = TransactionManagerStatus::default();
 }
 
 /// Makes a pool close this connection at check-in. No I/O, and no statement can undo it.
-pub(crate) fn mark_broken<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     C::TransactionManager::transaction_manager_status_mut(conn).set_in_error();
 }
 
 /// Removes the application's hooks from the connection, because one of them panics.
-pub(crate) fn silence<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }

@@ -3,7 +3,6 @@
 //! Has no effect if there is none. `completion_type` is overridden: it could begin another transaction, or end the session.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, QueryFragment, QueryId},
     result::QueryResult,
 };
@@ -12,12 +11,13 @@ use super::{
     Driver,
     retry::{Failed, RetryOn, retry},
 };
+use crate::statement::backend::NamedLockBackend;
 
 /// One round trip when warm. A batch takes three: it switches several statements on and off.
 struct Commit;
 
-impl QueryFragment<Mysql> for Commit {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("COMMIT AND NO CHAIN NO RELEASE");
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::{FenceError, FencingToken, protocol};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     error::NamedLockError,
     name::LockName,
@@ -43,7 +43,7 @@ use crate::{
 ///   been spent.
 /// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that is behind the others, call it
 ///   again after a pause.
-pub fn next_token<C: NamedLockConnection>(
+pub fn next_token<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
 ) -> Result<FencingToken, FenceError> {
@@ -80,7 +80,7 @@ pub fn next_token<C: NamedLockConnection>(
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
 /// * Returns [`FenceError::NoTable`] or [`FenceError::OutdatedTable`] if a migration is missing, and [`FenceError::Database`] for any other error of the server.
-pub fn check<C: NamedLockConnection>(
+pub fn check<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
     token: FencingToken,

@@ -2,7 +2,7 @@
 
 use super::{FenceError, FencingToken, protocol};
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
     error::NamedLockError,
     lock::nonblocking::cancel::{finished, poison_on_drop},
     name::LockName,
@@ -42,7 +42,7 @@ use crate::{
 /// * Returns [`NamedLockError::InvalidName`] or [`FenceError::InTransaction`], before any I/O.
 /// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. A token may have been spent.
 /// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued.
-pub fn next_token<C: NamedLockConnection>(
+pub fn next_token<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
 ) -> impl Future<Output = Result<FencingToken, FenceError>> + Send {
@@ -83,7 +83,7 @@ pub fn next_token<C: NamedLockConnection>(
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
 /// * Returns [`FenceError::NoTable`] if there is no table for the tokens, and [`FenceError::Database`] for any other error of the server.
-pub fn check<C: NamedLockConnection>(
+pub fn check<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
     token: FencingToken,

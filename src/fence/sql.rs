@@ -1,7 +1,6 @@
 //! The last fencing token of each lock: the table `named_lock_fences`, as this crate's migration makes it.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::{BigInt, Binary, Bool, Nullable, Unsigned},
@@ -14,7 +13,7 @@ use crate::{
         transaction::{commit, commit_first},
     },
     name::LockName,
-    statement::{Statement, cached, not_cached, push_name, push_table},
+    statement::{Statement, backend::NamedLockBackend, cached, not_cached, push_name, push_table},
 };
 
 /// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information Functions").
@@ -37,17 +36,17 @@ pub(crate) struct NewestToken<'a> {
     key: &'a [u8],
 }
 
-impl QueryFragment<Mysql> for SpendToken<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for SpendToken<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
-        out.push_bind_param::<Binary, _>(self.key)?;
+        DB::bind::<Binary, _>(&mut out, self.key)?;
         out.push_sql(", LAST_INSERT_ID(1)) ON DUPLICATE KEY UPDATE token = LAST_INSERT_ID(token + 1)");
         Ok(())
     }
 }
 
-impl<const RESET: bool> QueryFragment<Mysql> for ReadToken<'_, RESET> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend, const RESET: bool> QueryFragment<DB> for ReadToken<'_, RESET> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql(if RESET { "LAST_INSERT_ID(0)" } else { "LAST_INSERT_ID()" });
         out.push_sql(", @@autocommit, IS_USED_LOCK(");
         push_name(&mut out, self.lock)?;
@@ -56,17 +55,17 @@ impl<const RESET: bool> QueryFragment<Mysql> for ReadToken<'_, RESET> {
     }
 }
 
-impl QueryFragment<Mysql> for CountCheck<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for CountCheck<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
-        out.push_bind_param::<Binary, _>(self.key)
+        DB::bind::<Binary, _>(&mut out, self.key)
     }
 }
 
-impl QueryFragment<Mysql> for NewestToken<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for NewestToken<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
-        out.push_bind_param::<Binary, _>(self.key)?;
+        DB::bind::<Binary, _>(&mut out, self.key)?;
         // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer (1020).
         out.push_sql(" LIMIT 1 FOR UPDATE)");
         Ok(())

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     lock::blocking::section::{self, HeldLock},
 };
@@ -22,7 +22,7 @@ use crate::{
 impl SingletonJob {
     pub(super) fn run_if_due<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<JobError> + Display,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
@@ -51,7 +51,7 @@ impl SingletonJob {
         work: F,
     ) -> Result<JobOutcome<T>, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<JobError> + Display,
         F: FnOnce(&mut C) -> Result<T, E>,
     {

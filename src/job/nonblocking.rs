@@ -8,7 +8,7 @@ use super::{
     whole_ledger,
 };
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
     error::NamedLockError,
     job,
     lock::nonblocking::{
@@ -107,7 +107,7 @@ impl SingletonJob {
         work: F,
     ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'c, C, T, E, F>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         T: Send + 'a,
         E: From<JobError> + Display + Send + 'a,
         for<'r> F:
@@ -144,7 +144,7 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::NoLedger`], [`JobError::Ledger`], or the errors of invalid options.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-    pub fn status<C: NamedLockConnection>(
+    pub fn status<C: AnyConnection>(
         &self,
         conn: &mut C,
     ) -> impl Future<Output = Result<Option<JobStatus>, JobError>> + Send {
@@ -165,7 +165,7 @@ impl SingletonJob {
 ///
 /// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not answer.
 #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
-pub fn read_ledger<C: NamedLockConnection>(
+pub fn read_ledger<C: AnyConnection>(
     conn: &mut C,
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
@@ -195,7 +195,7 @@ async fn run_begun<C, T, E, F>(
     work: F,
 ) -> Result<JobOutcome<T>, E>
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
     T: Send,
     E: From<JobError> + Display + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,

@@ -4,19 +4,24 @@ use std::time::{Duration, SystemTime};
 
 use diesel::{
     deserialize::{self, FromSql, FromSqlRow},
-    mysql::{Mysql, MysqlValue, data_types::MysqlTime},
+    mysql::data_types::MysqlTime,
     sql_types::Datetime,
 };
+
+use crate::statement::backend::NamedLockBackend;
 
 /// An instant by the server's clock, which the ledger keeps in UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, FromSqlRow)]
 #[diesel(sql_type = Datetime)]
 pub(crate) struct ServerTime(pub(crate) SystemTime);
 
-impl FromSql<Datetime, Mysql> for ServerTime {
+impl<DB: NamedLockBackend> FromSql<Datetime, DB> for ServerTime
+where
+    MysqlTime: FromSql<Datetime, DB>,
+{
     #[allow(clippy::useless_conversion, reason = "microseconds are C's `unsigned long`: 32 bits on Windows")]
-    fn from_sql(value: MysqlValue<'_>) -> deserialize::Result<Self> {
-        let time = <MysqlTime as FromSql<Datetime, Mysql>>::from_sql(value)?;
+    fn from_sql(value: DB::RawValue<'_>) -> deserialize::Result<Self> {
+        let time = <MysqlTime as FromSql<Datetime, DB>>::from_sql(value)?;
         let days = days_since_1970(time.year.into(), time.month.into(), time.day.into());
         let seconds = (days * 24 + i64::from(time.hour)) * 3600 + i64::from(time.minute * 60 + time.second);
         let whole = Duration::from_secs(seconds.unsigned_abs());

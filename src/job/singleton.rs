@@ -10,7 +10,7 @@ use super::{due::Policy, error::JobError};
 #[cfg(feature = "blocking")]
 use crate::driver::{
     blocking::{Blocking, ready},
-    status::NamedLockConnection,
+    status::AnyConnection,
 };
 use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 
@@ -233,7 +233,7 @@ impl SingletonJob {
     #[cfg(feature = "blocking")]
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<JobError> + Display,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
@@ -268,7 +268,7 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::NoLedger`] or [`JobError::Ledger`], or the errors of invalid options.
     #[cfg(feature = "blocking")]
-    pub fn status<C: NamedLockConnection>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
+    pub fn status<C: AnyConnection>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
         ready(self.last_run::<Blocking, C>(conn))
     }
 }

@@ -9,7 +9,6 @@
 use diesel::{
     Queryable,
     deserialize::{FromSql, FromSqlRow},
-    mysql::{Mysql, MysqlValue},
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Binary, Bool, Datetime, Integer, Nullable, Unsigned},
@@ -18,7 +17,7 @@ use diesel::{
 use super::server_time::ServerTime;
 use crate::{
     driver::Driver,
-    statement::{not_cached, push_table},
+    statement::{backend::NamedLockBackend, not_cached, push_table},
 };
 
 /// The rows of one job, and of one of its keys if there is one.
@@ -61,9 +60,12 @@ pub(crate) struct Entry {
 #[diesel(sql_type = Binary)]
 pub(crate) struct LossyText(pub(crate) String);
 
-impl FromSql<Binary, Mysql> for LossyText {
-    fn from_sql(value: MysqlValue<'_>) -> diesel::deserialize::Result<Self> {
-        let bytes = <Vec<u8> as FromSql<Binary, Mysql>>::from_sql(value)?;
+impl<DB: NamedLockBackend> FromSql<Binary, DB> for LossyText
+where
+    Vec<u8>: FromSql<Binary, DB>,
+{
+    fn from_sql(value: DB::RawValue<'_>) -> diesel::deserialize::Result<Self> {
+        let bytes = <Vec<u8> as FromSql<Binary, DB>>::from_sql(value)?;
         Ok(Self(String::from_utf8_lossy(&bytes).into_owned()))
     }
 }
@@ -108,11 +110,11 @@ struct WriteEnd<'a> {
 struct CountFromNow<'a>(Rows<'a>);
 
 impl Rows<'_> {
-    fn push_filter<'b>(&'b self, out: &mut AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+    fn push_filter<'b, DB: NamedLockBackend>(&'b self, out: &mut AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql(" WHERE job = ");
-        out.push_bind_param::<Binary, _>(self.job)?;
+        DB::bind::<Binary, _>(out, self.job)?;
         out.push_sql(" AND job_key IN (x'', ");
-        out.push_bind_param::<Nullable<Binary>, _>(&self.key)?;
+        DB::bind::<Nullable<Binary>, _>(out, &self.key)?;
         out.push_sql(")");
         Ok(())
     }
@@ -121,12 +123,12 @@ impl Rows<'_> {
 const COLUMNS: &str = "job_key, runs, started_at, counts_from, ended_at, CAST(error AS BINARY), CAST(host AS BINARY), \
                        process_id, connection_id, UTC_TIMESTAMP(6), CONNECTION_ID(), @@autocommit";
 
-impl QueryFragment<Mysql> for ReadRows<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadRows<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("SELECT ");
         out.push_sql(COLUMNS);
         out.push_sql(", IS_USED_LOCK(");
-        out.push_bind_param::<Binary, _>(self.0.job)?;
+        DB::bind::<Binary, _>(&mut out, self.0.job)?;
         // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the new name
         // since 5.7.20, and only that one since 8.0.3.
         push_table(
@@ -141,8 +143,8 @@ impl QueryFragment<Mysql> for ReadRows<'_> {
     }
 }
 
-impl QueryFragment<Mysql> for ReadAll {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadAll {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("SELECT job, ");
         out.push_sql(COLUMNS);
         // Whether the lock is free: not asked for, for a name that was written there by hand may be none.
@@ -154,9 +156,13 @@ impl QueryFragment<Mysql> for ReadAll {
 }
 
 impl WriteStart<'_> {
-    fn push_row<'b>(&'b self, out: &mut AstPass<'_, 'b, Mysql>, key: Option<&'b [u8]>) -> QueryResult<()> {
+    fn push_row<'b, DB: NamedLockBackend>(
+        &'b self,
+        out: &mut AstPass<'_, 'b, DB>,
+        key: Option<&'b [u8]>,
+    ) -> QueryResult<()> {
         out.push_sql("(");
-        out.push_bind_param::<Binary, _>(self.0.job)?;
+        DB::bind::<Binary, _>(out, self.0.job)?;
         out.push_sql(", ");
         let runs = match key {
             None => {
@@ -164,23 +170,23 @@ impl WriteStart<'_> {
                 &self.1.runs
             }
             Some(key) => {
-                out.push_bind_param::<Binary, _>(key)?;
+                DB::bind::<Binary, _>(out, key)?;
                 &self.1.runs_of_key
             }
         };
         out.push_sql(", ");
-        out.push_bind_param::<Unsigned<BigInt>, _>(runs)?;
+        DB::bind::<Unsigned<BigInt>, _>(out, runs)?;
         out.push_sql(", UTC_TIMESTAMP(6), UTC_TIMESTAMP(6), ");
-        out.push_bind_param::<Binary, _>(self.1.host)?;
+        DB::bind::<Binary, _>(out, self.1.host)?;
         out.push_sql(", ");
-        out.push_bind_param::<Unsigned<Integer>, _>(&self.1.process_id)?;
+        DB::bind::<Unsigned<Integer>, _>(out, &self.1.process_id)?;
         out.push_sql(", CONNECTION_ID())");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for WriteStart<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for WriteStart<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         let Start { host, process_id, runs, runs_of_key } = &self.1;
         push_table(
             &mut out,
@@ -194,33 +200,33 @@ impl QueryFragment<Mysql> for WriteStart<'_> {
         }
         // The numbers as they are to be, so that it can be asked again. Bare parameters inside IF would be strings.
         out.push_sql(" ON DUPLICATE KEY UPDATE runs = IF(job_key = x'', CAST(");
-        out.push_bind_param::<Unsigned<BigInt>, _>(runs)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, runs)?;
         out.push_sql(" AS UNSIGNED), CAST(");
-        out.push_bind_param::<Unsigned<BigInt>, _>(runs_of_key)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, runs_of_key)?;
         out.push_sql(
             " AS UNSIGNED)), started_at = UTC_TIMESTAMP(6), counts_from = UTC_TIMESTAMP(6), ended_at = NULL, \
              error = NULL, host = ",
         );
-        out.push_bind_param::<Binary, _>(*host)?;
+        DB::bind::<Binary, _>(&mut out, *host)?;
         out.push_sql(", process_id = ");
-        out.push_bind_param::<Unsigned<Integer>, _>(process_id)?;
+        DB::bind::<Unsigned<Integer>, _>(&mut out, process_id)?;
         out.push_sql(", connection_id = CONNECTION_ID()");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for WriteEnd<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for WriteEnd<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "UPDATE named_lock_ledger SET ended_at = UTC_TIMESTAMP(6), error = ");
-        out.push_bind_param::<Nullable<Binary>, _>(&self.error)?;
+        DB::bind::<Nullable<Binary>, _>(&mut out, &self.error)?;
         self.rows.push_filter(&mut out)?;
         out.push_sql(" AND connection_id = CONNECTION_ID()");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for CountFromNow<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for CountFromNow<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "UPDATE named_lock_ledger SET counts_from = UTC_TIMESTAMP(6)");
         self.0.push_filter(&mut out)?;
         out.push_sql(" AND counts_from > UTC_TIMESTAMP(6)");

@@ -13,7 +13,7 @@ use crate::driver::{
 #[cfg(feature = "blocking")]
 use crate::driver::{
     blocking::{Blocking, ready},
-    status::NamedLockConnection,
+    status::AnyConnection,
 };
 
 type Diesel = diesel::result::Error;
@@ -62,7 +62,7 @@ pub enum LedgerError {
 ///
 /// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not answer.
 #[cfg(feature = "blocking")]
-pub fn read_ledger<C: NamedLockConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
+pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
     ready(read_all::<Blocking, C>(conn))
 }
 

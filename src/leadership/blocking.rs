@@ -25,7 +25,7 @@ use crate::{
     driver::{
         ANSWER_LIMIT,
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::{
@@ -55,7 +55,7 @@ pub struct LeaderElection<C> {
     connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
 }
 
-impl<C: NamedLockConnection + Send + 'static> LeaderElection<C> {
+impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// Creates a candidate. `connect` makes the connection of each attempt: `MysqlConnection::establish`, or a pool's `get`. The
     /// leader keeps it for as long as it leads.
     ///
@@ -328,7 +328,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
 ///
 /// It is resigned. If the lock was lost before, that is logged at `warn`, with the time for which the leader continued after the loss was noticed.
 #[must_use = "it is resigned when it is dropped"]
-pub struct Leadership<C: NamedLockConnection> {
+pub struct Leadership<C: AnyConnection> {
     /// `None` once it is resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
@@ -337,7 +337,7 @@ pub struct Leadership<C: NamedLockConnection> {
     term: Option<FencingToken>,
 }
 
-impl<C: NamedLockConnection> Leadership<C> {
+impl<C: AnyConnection> Leadership<C> {
     pub(super) fn new(
         watched: WatchedGuard<NamedLockGuard<C>>,
         #[cfg(feature = "fence")] term: Option<FencingToken>,
@@ -446,13 +446,13 @@ impl<C: NamedLockConnection> Leadership<C> {
     }
 }
 
-impl<C: NamedLockConnection> Drop for Leadership<C> {
+impl<C: AnyConnection> Drop for Leadership<C> {
     fn drop(&mut self) {
         drop(self.end());
     }
 }
 
-impl<C: NamedLockConnection> fmt::Debug for Leadership<C> {
+impl<C: AnyConnection> fmt::Debug for Leadership<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("Leadership");
         shown.field("watched", &self.watched);

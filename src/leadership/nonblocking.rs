@@ -24,7 +24,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::nonblocking::{
         NamedLock,
-        cancel::{OwnedConnection, finished, poison_on_drop},
+        cancel::{AnyOwnedConnection, finished, poison_on_drop},
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
         work::AsyncWork,
@@ -49,7 +49,7 @@ pub struct LeaderElection<C> {
     connect: Box<Connect<C>>,
 }
 
-impl<C: OwnedConnection> LeaderElection<C> {
+impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it leads.
     ///
     /// # Errors
@@ -274,7 +274,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
 ///
 /// Its methods answer from memory. If it is dropped, its connection is closed. So await [`resign`](Self::resign).
 #[must_use = "its connection is closed when it is dropped"]
-pub struct Leadership<C: OwnedConnection> {
+pub struct Leadership<C: AnyOwnedConnection> {
     /// `None` once it is resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
@@ -283,7 +283,7 @@ pub struct Leadership<C: OwnedConnection> {
     term: Option<FencingToken>,
 }
 
-impl<C: OwnedConnection> Leadership<C> {
+impl<C: AnyOwnedConnection> Leadership<C> {
     /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost. Once `false`, it
     /// stays `false`.
     ///
@@ -378,13 +378,13 @@ fn tell_late<G>(watched: &WatchedGuard<G>) {
     warn_of_late(&watched.names()[0], watched.connection_id(), watched.lost_for());
 }
 
-impl<C: OwnedConnection> Drop for Leadership<C> {
+impl<C: AnyOwnedConnection> Drop for Leadership<C> {
     fn drop(&mut self) {
         self.watched.as_ref().inspect(|watched| tell_late(watched));
     }
 }
 
-impl<C: OwnedConnection> fmt::Debug for Leadership<C> {
+impl<C: AnyOwnedConnection> fmt::Debug for Leadership<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Leadership").field("watched", &self.watched).finish_non_exhaustive()
     }

@@ -1,15 +1,12 @@
 //! A harness that commits each step.
 
-use diesel::{
-    migration::{Migration, MigrationVersion, Result},
-    mysql::Mysql,
-};
+use diesel::migration::{Migration, MigrationVersion, Result};
 use diesel_migrations::MigrationHarness;
 
 use crate::driver::{
     blocking::{Blocking, ready},
     cache,
-    status::NamedLockConnection,
+    status::AnyConnection,
     transaction::{commit, commit_with_retry},
 };
 
@@ -17,7 +14,7 @@ use crate::driver::{
 /// connection is closed.
 pub(super) struct Committing<'c, C>(pub(super) &'c mut C);
 
-impl<C: NamedLockConnection + MigrationHarness<Mysql>> Committing<'_, C> {
+impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
     /// On MariaDB, a commit that waits for a backup and is killed is a rollback. Then there is nothing left to commit.
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
         let Err(first) = ready(commit::<Blocking, C>(self.0)) else { return Ok(()) };
@@ -27,14 +24,14 @@ impl<C: NamedLockConnection + MigrationHarness<Mysql>> Committing<'_, C> {
     }
 }
 
-impl<C: NamedLockConnection + MigrationHarness<Mysql>> MigrationHarness<Mysql> for Committing<'_, C> {
-    fn run_migration(&mut self, migration: &dyn Migration<Mysql>) -> Result<MigrationVersion<'static>> {
+impl<C: AnyConnection + MigrationHarness<C::Backend>> MigrationHarness<C::Backend> for Committing<'_, C> {
+    fn run_migration(&mut self, migration: &dyn Migration<C::Backend>) -> Result<MigrationVersion<'static>> {
         let version = self.0.run_migration(migration)?;
         self.commit(&version, true)?;
         Ok(version)
     }
 
-    fn revert_migration(&mut self, migration: &dyn Migration<Mysql>) -> Result<MigrationVersion<'static>> {
+    fn revert_migration(&mut self, migration: &dyn Migration<C::Backend>) -> Result<MigrationVersion<'static>> {
         let version = self.0.revert_migration(migration)?;
         self.commit(&version, false)?;
         Ok(version)

@@ -5,7 +5,6 @@ use std::{any::TypeId, time::Duration};
 use diesel::{
     connection::AnsiTransactionManager,
     migration::{MigrationSource, MigrationVersion},
-    mysql::Mysql,
 };
 
 use super::{
@@ -18,12 +17,12 @@ use super::{
 use crate::driver::{
     blocking::{Blocking, ready},
     cache,
-    status::{self, NamedLockConnection},
+    status::{self, AnyConnection},
     transaction::commit_with_retry,
 };
 
 /// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the lock.
-pub(super) fn is_up_to_date<C: NamedLockConnection>(conn: &mut C, source: &impl MigrationSource<Mysql>) -> bool {
+pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl MigrationSource<C::Backend>) -> bool {
     if status::depth(conn) != Ok(0) && !is_marked_by_migrations(conn) {
         return false;
     }
@@ -41,7 +40,7 @@ pub(super) fn locked<C, T>(
     work: impl FnOnce(&mut Committing<'_, C>) -> Result<T, MigrationError>,
 ) -> Result<T, MigrationError>
 where
-    C: NamedLockConnection + 'static,
+    C: AnyConnection + 'static,
     T: AsRef<[MigrationVersion<'static>]> + Into<Vec<MigrationVersion<'static>>>,
 {
     let lock = database_lock(conn)?.timeout(timeout);
@@ -68,7 +67,7 @@ where
 /// Makes the pool close the connection at check-in, but lets more migrations run until then.
 ///
 /// Diesel's mark does not say why it was set, so the reason is kept in the session.
-fn mark_migrated<C: NamedLockConnection>(conn: &mut C) {
+fn mark_migrated<C: AnyConnection>(conn: &mut C) {
     if status::depth(conn) == Ok(0) && !status::is_in_test_transaction(conn) {
         // If this fails, the mark is simply permanent.
         let _ = ready(set_migrated::<Blocking, C>(conn, true));
@@ -76,12 +75,12 @@ fn mark_migrated<C: NamedLockConnection>(conn: &mut C) {
     status::mark_broken(conn);
 }
 
-fn is_marked_by_migrations<C: NamedLockConnection>(conn: &mut C) -> bool {
+fn is_marked_by_migrations<C: AnyConnection>(conn: &mut C) -> bool {
     status::depth(conn).is_err() && ready(is_migrated::<Blocking, C>(conn))
 }
 
 /// Undoes [`mark_migrated`], and returns whether there was such a mark.
-fn lift_mark<C: NamedLockConnection>(conn: &mut C) -> bool {
+fn lift_mark<C: AnyConnection>(conn: &mut C) -> bool {
     let is_lifted = is_marked_by_migrations(conn) && ready(set_migrated::<Blocking, C>(conn, false)).is_ok();
     if is_lifted {
         status::set_no_transaction(conn);
@@ -91,6 +90,6 @@ fn lift_mark<C: NamedLockConnection>(conn: &mut C) -> bool {
 
 /// Whether the connection may return to a pool. Diesel's plain connection has this transaction manager. Connections of r2d2, and any other
 /// that wraps one, have another.
-fn is_pooled<C: NamedLockConnection + 'static>() -> bool {
+fn is_pooled<C: AnyConnection + 'static>() -> bool {
     TypeId::of::<C::TransactionManager>() != TypeId::of::<AnsiTransactionManager>()
 }

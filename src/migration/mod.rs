@@ -128,6 +128,7 @@
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it.
 //! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one migration.
 
+pub mod any_backend;
 mod committing;
 mod error;
 mod locked;
@@ -155,10 +156,11 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         cache,
-        status::NamedLockConnection,
+        status::{AnyConnection, NamedLockConnection},
     },
     lock::NamedLock,
     name::{LockName, folded},
+    statement::backend::NamedLockBackend,
 };
 
 /// The migrations for the tables of this crate: of [`next_token`](crate::fence::next_token), and of the ledger of
@@ -188,7 +190,7 @@ pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 ///
 /// **The connection is marked broken** after a migration failed. A pooled connection is also marked after one of your migrations ran or was reverted.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
-pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static {
+pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + MigrationHarness<DB> + 'static {
     /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was faster.
     ///
     /// If nothing is pending, it returns at once, even while another process holds the lock for a long migration of its own.
@@ -215,12 +217,12 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
         timeout: Duration,
     ) -> Result<Vec<MigrationVersion<'static>>, MigrationError>
     where
-        S: MigrationSource<Mysql>,
+        S: MigrationSource<DB>,
     {
         if is_up_to_date(self, &source) {
             return Ok(Vec::new());
         }
-        locked(self, timeout, |harness| run_pending(harness, source))
+        locked(self, timeout, |harness| any_backend::run_pending(harness, source))
     }
 
     /// Reverts the last migration that was applied, and returns its version.
@@ -247,9 +249,9 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
         timeout: Duration,
     ) -> Result<MigrationVersion<'static>, MigrationError>
     where
-        S: MigrationSource<Mysql>,
+        S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| Ok([revert_last(harness, source)?])).map(|[version]| version)
+        locked(self, timeout, |harness| Ok([any_backend::revert_last(harness, source)?])).map(|[version]| version)
     }
 
     /// Reverts all migrations, newest first, and returns the versions that this call reverted.
@@ -276,9 +278,9 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
         timeout: Duration,
     ) -> Result<Vec<MigrationVersion<'static>>, MigrationError>
     where
-        S: MigrationSource<Mysql>,
+        S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| revert_all(harness, source))
+        locked(self, timeout, |harness| any_backend::revert_all(harness, source))
     }
 
     /// Reverts the last migration that was applied, runs it again, and returns its version. No other process can run
@@ -306,13 +308,13 @@ pub trait MigrationExt: NamedLockConnection + MigrationHarness<Mysql> + 'static 
         timeout: Duration,
     ) -> Result<MigrationVersion<'static>, MigrationError>
     where
-        S: MigrationSource<Mysql>,
+        S: MigrationSource<DB>,
     {
-        locked(self, timeout, |harness| Ok([redo_last(harness, source)?])).map(|[version]| version)
+        locked(self, timeout, |harness| Ok([any_backend::redo_last(harness, source)?])).map(|[version]| version)
     }
 }
 
-impl<C: NamedLockConnection + MigrationHarness<Mysql> + 'static> MigrationExt for C {}
+impl<C: AnyConnection + MigrationHarness<C::Backend> + 'static> MigrationExt<C::Backend> for C {}
 
 /// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
 ///
@@ -356,7 +358,7 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not answer.
-pub fn database_lock<C: NamedLockConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
+pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
     let database = ready(current_database::<Blocking, C>(conn));
     let database = database.map_err(|failed| MigrationError::unplanned(failed.error))?;
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);

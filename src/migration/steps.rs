@@ -1,18 +1,12 @@
-//! Runs and reverts migrations one by one, so that an error says how far they came.
+//! The functions of [`any_backend`] for `Mysql`. A type parameter for the backend would break callers that name `H` and `S`.
 
 use diesel::{
-    migration::{Migration, MigrationSource, MigrationVersion},
+    migration::{MigrationSource, MigrationVersion},
     mysql::Mysql,
 };
-use diesel_migrations::{MigrationError as Diesels, MigrationHarness};
+use diesel_migrations::MigrationHarness;
 
-use super::{
-    error::{MigrationError, Step},
-    versions,
-};
-
-type Version = MigrationVersion<'static>;
-type AnyMigration = Box<dyn Migration<Mysql>>;
+use super::{any_backend, error::MigrationError};
 
 /// Runs what is pending, oldest first, and returns the versions that it ran. Acquires no lock: call it inside a section.
 ///
@@ -36,8 +30,7 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let pending = harness.pending_migrations(source).map_err(MigrationError::unplanned)?;
-    take_steps(harness, pending.iter().map(|migration| (Step::Run, migration)))
+    any_backend::run_pending(harness, source)
 }
 
 /// Reverts the last migration that was applied, and returns its version. Acquires no lock: call it inside a section.
@@ -63,9 +56,7 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let last = last_applied(harness, source)?;
-    take_steps(harness, [(Step::Revert, &last)])?;
-    Ok(last.name().version().as_owned())
+    any_backend::revert_last(harness, source)
 }
 
 /// Reverts all migrations, newest first, and returns the versions that it reverted. Acquires no lock: call it inside
@@ -92,8 +83,7 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let applied = newest_applied(harness, source, usize::MAX)?;
-    take_steps(harness, applied.iter().map(|migration| (Step::Revert, migration)))
+    any_backend::revert_all(harness, source)
 }
 
 /// Reverts the last migration that was applied, runs it again, and returns its version. Acquires no lock: call it inside a
@@ -119,64 +109,5 @@ where
     H: MigrationHarness<Mysql>,
     S: MigrationSource<Mysql>,
 {
-    let last = last_applied(harness, source)?;
-    take_steps(harness, [(Step::Revert, &last), (Step::Run, &last)])?;
-    Ok(last.name().version().as_owned())
-}
-
-fn last_applied<H, S>(harness: &mut H, source: S) -> Result<AnyMigration, MigrationError>
-where
-    H: MigrationHarness<Mysql>,
-    S: MigrationSource<Mysql>,
-{
-    newest_applied(harness, source, 1)?.pop().ok_or_else(|| MigrationError::unplanned(Diesels::NoMigrationRun))
-}
-
-/// Returns at most `count` of the applied migrations, newest first.
-fn newest_applied<H, S>(harness: &mut H, source: S, count: usize) -> Result<Vec<AnyMigration>, MigrationError>
-where
-    H: MigrationHarness<Mysql>,
-    S: MigrationSource<Mysql>,
-{
-    let recorded = harness.applied_migrations().map_err(MigrationError::unplanned)?;
-    let mut all = source.migrations().map_err(MigrationError::unplanned)?;
-    let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
-    for version in recorded {
-        // An application that copied the folders of the first release still knows their versions.
-        let is_known = all.iter().any(|migration| migration.name().version() == version);
-        if let Some(current) = versions::renamed(&version).filter(|_| !is_known) {
-            applied.retain(|other| *other != version && *other != current);
-            applied.insert(applied.partition_point(|other| *other > current), current);
-        }
-    }
-    let mut take = |version: Version| match all.iter().position(|migration| migration.name().version() == version) {
-        Some(index) => Ok(all.swap_remove(index)),
-        None => Err(MigrationError::unplanned(Diesels::UnknownMigrationVersion(version))),
-    };
-    applied.into_iter().take(count).map(&mut take).collect()
-}
-
-fn take_steps<'m, H>(
-    harness: &mut H,
-    steps: impl IntoIterator<Item = (Step, &'m AnyMigration)>,
-) -> Result<Vec<Version>, MigrationError>
-where
-    H: MigrationHarness<Mysql>,
-{
-    let mut done = Vec::new();
-    for (step, migration) in steps {
-        let outcome = match step {
-            Step::Run => harness.run_migration(migration),
-            Step::Revert => harness.revert_migration(migration),
-        };
-        match outcome {
-            Ok(version) => done.push(version),
-            Err(source) => {
-                let name = migration.name();
-                let (version, name) = (name.version().as_owned(), name.to_string());
-                return Err(MigrationError::Failed { step, version, name, done, source });
-            }
-        }
-    }
-    Ok(done)
+    any_backend::redo_last(harness, source)
 }

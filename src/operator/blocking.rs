@@ -6,7 +6,7 @@ use super::{NamedLocks, ServerReport, error::OperatorError, protocol};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     lock::NamedLock,
     name::LockName,
@@ -53,7 +53,7 @@ use crate::{
 ///   versions). To kill sessions of its own account, it needs no privilege. Nothing was killed.
 /// * Returns [`OperatorError::Database`] if the session was killed, but still holds the lock ten seconds later. It may be rolling back. Try
 ///   again.
-pub fn break_lock<C: NamedLockConnection>(conn: &mut C, name: &LockName) -> Result<Option<SessionInfo>, OperatorError> {
+pub fn break_lock<C: AnyConnection>(conn: &mut C, name: &LockName) -> Result<Option<SessionInfo>, OperatorError> {
     ready(protocol::break_lock::<Blocking, C>(conn, name))
 }
 
@@ -77,7 +77,7 @@ pub fn break_lock<C: NamedLockConnection>(conn: &mut C, name: &LockName) -> Resu
 /// # Errors
 ///
 /// Returns the errors of [`break_lock`].
-pub fn kill_holder<C: NamedLockConnection>(
+pub fn kill_holder<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
     connection_id: ConnectionId,
@@ -109,7 +109,7 @@ impl NamedLock {
     /// # Errors
     ///
     /// Returns Diesel's error if the server does not answer.
-    pub fn holders<C: NamedLockConnection>(&self, conn: &mut C) -> QueryResult<Vec<SessionInfo>> {
+    pub fn holders<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Vec<SessionInfo>> {
         ready(protocol::holders::<Blocking, C>(conn, self))
     }
 }
@@ -151,7 +151,7 @@ impl NamedLock {
 /// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if this account may not
 /// see all of them. It never returns a shorter list instead, and refuses a session with a `sql_select_limit`. On MySQL, the account needs
 /// `SELECT` on `performance_schema`. On MariaDB, it needs `PROCESS`, and for the Performance Schema that `SELECT`, too.
-pub fn named_locks<C: NamedLockConnection>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
+pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
     ready(protocol::named_locks::<Blocking, C>(conn))
 }
 
@@ -192,7 +192,7 @@ pub fn named_locks<C: NamedLockConnection>(conn: &mut C) -> Result<NamedLocks, O
 ///
 /// Returns Diesel's error if the server does not answer the simplest of the questions, or if the session has a `sql_select_limit`, which would
 /// hide rows.
-pub fn server_report<C: NamedLockConnection>(conn: &mut C) -> QueryResult<ServerReport> {
+pub fn server_report<C: AnyConnection>(conn: &mut C) -> QueryResult<ServerReport> {
     ready(protocol::server_report::<Blocking, C>(conn))
 }
 
@@ -218,7 +218,7 @@ impl LockName {
     /// # Errors
     ///
     /// Returns Diesel's error if the server does not answer.
-    pub fn is_free<C: NamedLockConnection>(&self, conn: &mut C) -> QueryResult<bool> {
+    pub fn is_free<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<bool> {
         Ok(ready(who_holds::<Blocking, C>(conn, self))?.is_free())
     }
 
@@ -241,7 +241,7 @@ impl LockName {
     /// # Errors
     ///
     /// Returns Diesel's error if the server does not answer.
-    pub fn holder<C: NamedLockConnection>(&self, conn: &mut C) -> QueryResult<Option<SessionInfo>> {
+    pub fn holder<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Option<SessionInfo>> {
         ready(describe_holder::<Blocking, C>(conn, self))
     }
 }

@@ -5,7 +5,7 @@ use diesel::result::QueryResult;
 
 use super::{NamedLocks, OperatorError, ServerReport, protocol};
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
     lock::nonblocking::{
         NamedLock,
         cancel::{finished, poison_on_drop},
@@ -20,10 +20,7 @@ use crate::{
 /// # Errors
 ///
 /// Returns Diesel's error if the server does not answer.
-pub fn is_free<C: NamedLockConnection>(
-    conn: &mut C,
-    name: &LockName,
-) -> impl Future<Output = QueryResult<bool>> + Send {
+pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<Output = QueryResult<bool>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
         let found = who_holds::<Nonblocking, C>(&mut conn, name).await;
@@ -48,7 +45,7 @@ pub fn is_free<C: NamedLockConnection>(
 /// # Errors
 ///
 /// Returns Diesel's error if the server does not answer.
-pub fn holder<C: NamedLockConnection>(
+pub fn holder<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
 ) -> impl Future<Output = QueryResult<Option<SessionInfo>>> + Send {
@@ -76,7 +73,7 @@ pub fn holder<C: NamedLockConnection>(
 /// # Errors
 ///
 /// Returns Diesel's error if the server does not answer.
-pub fn holders<C: NamedLockConnection>(
+pub fn holders<C: AnyConnection>(
     conn: &mut C,
     lock: &NamedLock,
 ) -> impl Future<Output = QueryResult<Vec<SessionInfo>>> + Send {
@@ -109,9 +106,7 @@ pub fn holders<C: NamedLockConnection>(
 ///
 /// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if this account may not
 /// see all of them. It never returns an empty list instead.
-pub fn named_locks<C: NamedLockConnection>(
-    conn: &mut C,
-) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
+pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
         let locks = protocol::named_locks::<Nonblocking, C>(&mut conn).await;
@@ -143,7 +138,7 @@ pub fn named_locks<C: NamedLockConnection>(
 /// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. Nothing was done.
 /// * Returns [`OperatorError::Denied`], after a second, if this account may not kill the session.
 /// * Returns [`OperatorError::Database`] if the session still holds the lock ten seconds after its `KILL`. It may be rolling back. Try again.
-pub fn break_lock<C: NamedLockConnection>(
+pub fn break_lock<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
 ) -> impl Future<Output = Result<Option<SessionInfo>, OperatorError>> + Send {
@@ -161,7 +156,7 @@ pub fn break_lock<C: NamedLockConnection>(
 /// # Errors
 ///
 /// Returns the errors of [`break_lock`].
-pub fn kill_holder<C: NamedLockConnection>(
+pub fn kill_holder<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
     connection_id: ConnectionId,
@@ -193,7 +188,7 @@ pub fn kill_holder<C: NamedLockConnection>(
 /// # Errors
 ///
 /// Returns Diesel's error if the server does not answer the simplest of the questions.
-pub fn server_report<C: NamedLockConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
+pub fn server_report<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
         let report = protocol::server_report::<Nonblocking, C>(&mut conn).await;

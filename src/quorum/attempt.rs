@@ -23,7 +23,7 @@ use super::{
     same_server::find_same_server,
 };
 use crate::{
-    driver::status::{self, NamedLockConnection},
+    driver::status::{self, AnyConnection},
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
@@ -37,7 +37,7 @@ const GRACE: Duration = Duration::from_millis(20);
 pub(super) struct Attempt<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     nodes: Arc<Nodes<M>>,
     common: Arc<Common<M>>,
@@ -62,7 +62,7 @@ pub(super) enum NotAcquired {
 impl<M> Attempt<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn new(
         nodes: Arc<Nodes<M>>,

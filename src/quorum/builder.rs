@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
 
 use super::{Nodes, Quorum, admission::Capacity, error::InvalidQuorum, node::Node, node_set::NodeSet, protocol::Rules};
-use crate::{driver::status::NamedLockConnection, queue::line::Queue};
+use crate::{driver::status::AnyConnection, queue::line::Queue};
 
 /// The nodes of a [`Quorum`], and its options.
 #[must_use = "nodes do nothing without `build`"]
@@ -19,7 +19,7 @@ pub struct QuorumBuilder<M: ManageConnection> {
 impl<M> QuorumBuilder<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) fn new() -> Self {
         Self { nodes: Vec::new(), home: None, is_required: false, answer_within: Quorum::<M>::DEFAULT_ANSWER_WITHIN }

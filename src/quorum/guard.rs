@@ -6,7 +6,7 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
 
 use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members};
-use crate::{driver::status::NamedLockConnection, name::LockName, section::log_line::TARGET};
+use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TARGET};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///
@@ -20,7 +20,7 @@ use crate::{driver::status::NamedLockConnection, name::LockName, section::log_li
 pub struct QuorumGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     attempt: Attempt<M>,
     /// `None` once it is released.
@@ -30,7 +30,7 @@ where
 impl<M> QuorumGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn new(attempt: Attempt<M>, admission: Arc<Admission>) -> Self {
         Self { attempt, admission: Some(admission) }
@@ -182,7 +182,7 @@ impl fmt::Debug for QuorumWatch {
 impl<M> Drop for QuorumGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     fn drop(&mut self) {
         if self.admission.is_none() {
@@ -197,7 +197,7 @@ where
 impl<M> fmt::Debug for QuorumGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuorumGuard").field("name", &self.name()).field("nodes", &self.nodes()).finish_non_exhaustive()

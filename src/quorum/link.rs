@@ -19,13 +19,13 @@ use super::{
     node::Node,
     worker::Worker,
 };
-use crate::driver::status::NamedLockConnection;
+use crate::driver::status::AnyConnection;
 
 /// When it is dropped, the thread releases what it holds.
 pub(super) struct Link<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     tasks: Sender<Task<M>>,
     /// That of its answers.
@@ -35,7 +35,7 @@ where
 impl<M> Link<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn to(node: Arc<Node<M>>, index: usize, common: Arc<Common<M>>) -> io::Result<Self> {
         let (tasks, received) = mpsc::channel();

@@ -12,13 +12,13 @@ use super::{
     node::Node,
     node_set::NodeSet,
 };
-use crate::driver::status::{self, NamedLockConnection};
+use crate::driver::status::{self, AnyConnection};
 
 /// One link to each node, at most.
 pub(super) struct Links<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     common: Arc<Common<M>>,
     nodes: Vec<Linked<M>>,
@@ -28,7 +28,7 @@ where
 struct Linked<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     node: Arc<Node<M>>,
     link: Option<Link<M>>,
@@ -39,7 +39,7 @@ where
 impl<M> Links<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn new(nodes: &[Arc<Node<M>>], common: Arc<Common<M>>) -> Self {
         let unlinked = |node: &Arc<Node<M>>| Linked { node: node.clone(), link: None, due: None };
@@ -141,7 +141,7 @@ where
 impl<M> Links<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Nobody awaits the node's answer any more. Returns it if it has come at the last moment. Otherwise, the link is cut.
     pub(super) fn abandon(&mut self, node: usize) -> Option<Reply<M>> {
@@ -168,7 +168,7 @@ where
 impl<M> Drop for Links<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn drop(&mut self) {
         for node in self.awaited.iter() {

@@ -11,7 +11,7 @@ use super::{
     admission::Admission, answers::Answers, error::NodeState, members::Members, protocol::Order, sql::ServerInfo,
 };
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     lock::{NamedLock, blocking::guard::NamedLockGuard},
     name::LockName,
     session::IdleLimit,
@@ -25,7 +25,7 @@ pub(super) type Guard<M> = NamedLockGuard<PooledConnection<M>>;
 pub(super) enum Task<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     Execute(Order),
     /// Hand over the guard, for the closure, and say where it leads if that is asked.
@@ -42,7 +42,7 @@ where
 pub(super) enum Reply<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     Connected(ServerInfo),
     Granted,
@@ -63,7 +63,7 @@ const QUESTIONS_PER_LIMIT: u32 = 3;
 pub(super) struct Common<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) answers: Answers<Reply<M>>,
     pub(super) members: Arc<Members>,
@@ -76,7 +76,7 @@ where
 impl<M> Common<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) fn name(&self) -> &LockName {
         &self.lock.names()[0]

@@ -41,7 +41,7 @@ pub use self::{
     guard::{QuorumGuard, QuorumWatch},
 };
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,
@@ -168,7 +168,7 @@ impl<M: ManageConnection> Nodes<M> {
 impl<M> Quorum<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// The default time for an [answer](QuorumBuilder::answer_within): 1 second.
     pub const DEFAULT_ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -185,7 +185,7 @@ where
 impl<M> Quorum<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     /// Waits for the lock, runs `work` on the connection of a node that holds it, releases the lock on all nodes, and returns what `work`
     /// returned.
@@ -298,7 +298,7 @@ where
 enum NotEntered<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// The attempt has connections that can be asked who holds the lock. `None`: it was this process.
     TimedOut {
@@ -311,7 +311,7 @@ where
 impl<M, E> From<E> for NotEntered<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
     QuorumError: From<E>,
 {
     fn from(error: E) -> Self {
@@ -322,7 +322,7 @@ where
 impl<M> NotEntered<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     fn explained(self, lock: &NamedLock) -> QuorumError {
         match self {

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     section::{ask::ping, log_line::TARGET},
 };
@@ -57,7 +57,7 @@ struct Health {
 impl<M> Node<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) fn new(name: String, pool: Pool<M>, answer_within: Duration) -> Self {
         Self { name, pool, answer_within, place: OnceLock::new(), health: Mutex::default() }
@@ -172,7 +172,7 @@ where
 struct Probe<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     node: Weak<Node<M>>,
     began: Instant,
@@ -181,7 +181,7 @@ where
 impl<M> Probe<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn until_up(mut self) {
         while let Some(node) = self.node.upgrade() {
@@ -217,7 +217,7 @@ where
 impl<M> Drop for Probe<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Also after a panic of a hook of the application.
     fn drop(&mut self) {

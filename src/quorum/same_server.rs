@@ -8,7 +8,7 @@ use super::node::Node;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     lock::NamedLock,
     name::LockName,
@@ -20,7 +20,7 @@ use crate::{
 pub(super) fn find_same_server<M>(nodes: &[Arc<Node<M>>], runs: &[Option<&ServerIncarnation>]) -> Option<[String; 2]>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     let pairs = (0..nodes.len()).flat_map(|second| (0..second).map(move |first| [first, second]));
     let mut alike = pairs.filter(|[first, second]| {
@@ -35,7 +35,7 @@ where
 fn is_same_server<M>(one: &Arc<Node<M>>, other: &Arc<Node<M>>) -> bool
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     let other = other.clone();
     let seen = one.ask(move |conn| {

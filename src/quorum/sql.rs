@@ -1,14 +1,15 @@
 //! Which server a connection leads to, and how long that one waits for it.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Binary, Nullable},
 };
 
 use crate::statement::{
-    Statement, cached,
+    Statement,
+    backend::NamedLockBackend,
+    cached,
     holder::{SERVER_INCARNATION, ServerIncarnation, ServerIncarnationRow, ServerIncarnationSqlType},
     session::{IsReadOnly, ReadTimeouts, Timeouts},
 };
@@ -30,8 +31,8 @@ pub(crate) struct ServerId(pub(crate) String);
 
 pub(crate) struct ReadServerInfo;
 
-impl QueryFragment<Mysql> for ReadServerInfo {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadServerInfo {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         // MariaDB has no such variable, and skips comments of MySQL 5.7 and later ("Comment Syntax", in its manual).
         out.push_sql(
             "CAST(CONCAT(@@hostname, ':', @@port, ' ', @@datadir, ' server_id ', @@server_id \

@@ -24,7 +24,7 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         retry::query_with_retry,
-        status::{self, NamedLockConnection},
+        status::{self, AnyConnection},
     },
     error::{NamedLockError, guard::GuardError},
     section::{
@@ -44,7 +44,7 @@ const UNANSWERED: u32 = 2;
 pub(super) struct Worker<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     node: Arc<Node<M>>,
     voice: Voice,
@@ -67,7 +67,7 @@ where
 enum Seat<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     Empty,
     Connected(PooledConnection<M>),
@@ -79,7 +79,7 @@ where
 impl<M> Worker<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection + Send + 'static,
+    PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn new(node: Arc<Node<M>>, index: usize, slot: usize, common: Arc<Common<M>>) -> Self {
         let (voice, interval) = (Voice { node: index, thread: slot }, common.interval(None));
@@ -349,7 +349,7 @@ where
 impl<M> Worker<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn leave(&mut self) {
         match std::mem::replace(&mut self.seat, Seat::Empty) {
@@ -392,7 +392,7 @@ where
 impl<M> Drop for Worker<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Also after a panic of a hook of the application.
     fn drop(&mut self) {
@@ -415,7 +415,7 @@ where
 fn failed<M>(reason: impl ToString) -> Reply<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     Reply::Failed(NodeState::Failed(reason.to_string()))
 }

@@ -21,6 +21,7 @@ use crate::{
     session::ConnectionId,
     statement::{
         Statement,
+        backend::Mariadb,
         release::{Answer, ReleaseLock},
     },
 };
@@ -250,6 +251,7 @@ pub(super) async fn ask_to_release<D: Driver<C>, C, S: Statement>(
 ) -> (QueryResult<S::Answer>, Option<Error>)
 where
     Mysql: QueryMetadata<S::SqlType>,
+    Mariadb: QueryMetadata<S::SqlType>,
 {
     match D::query(conn, release).await {
         Err(error) if OutOfSync::is(&error) => (Err(error), None),

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Double, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, cached, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
 use crate::{name::LockName, session::ConnectionId, time::Timeout};
 
 /// The server's answer.
@@ -60,7 +59,7 @@ pub(crate) struct GetLockOnMysql<'a> {
     pub(crate) seconds: u32,
 }
 
-fn push_question<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
+fn push_question<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: &'b LockName) -> QueryResult<()> {
     out.push_sql("IF(IS_USED_LOCK(");
     push_name(out, name)?;
     out.push_sql(") = CONNECTION_ID(), 2, GET_LOCK(");
@@ -68,28 +67,31 @@ fn push_question<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> Qu
 }
 
 /// The session's id, or NULL if this is not what others see it by. Right after the answer, whose lock it looks at.
-pub(super) fn push_session<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
+pub(super) fn push_session<'b, DB: NamedLockBackend>(
+    out: &mut AstPass<'_, 'b, DB>,
+    name: &'b LockName,
+) -> QueryResult<()> {
     out.push_sql("IF(IS_USED_LOCK(");
     push_name(out, name)?;
     out.push_sql(") = CONNECTION_ID(), CONNECTION_ID(), NULL)");
     Ok(())
 }
 
-impl QueryFragment<Mysql> for GetLock<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_question(&mut out, self.name)?;
         out.push_sql(", ");
-        out.push_bind_param::<Unsigned<Integer>, _>(&self.seconds)?;
+        DB::bind::<Unsigned<Integer>, _>(&mut out, &self.seconds)?;
         out.push_sql(")), ");
         push_session(&mut out, self.name)
     }
 }
 
-impl QueryFragment<Mysql> for GetLockOrAskOnce<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOrAskOnce<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_question(&mut out, self.name)?;
         out.push_sql(", (0 /*M! + 1 */) * ");
-        out.push_bind_param::<Double, _>(&self.seconds)?;
+        DB::bind::<Double, _>(&mut out, &self.seconds)?;
         out.push_sql(")), ");
         push_session(&mut out, self.name)?;
         out.push_sql(", 0 /*M! + 1 */");
@@ -97,8 +99,8 @@ impl QueryFragment<Mysql> for GetLockOrAskOnce<'_> {
     }
 }
 
-impl QueryFragment<Mysql> for GetLockOnMysql<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOnMysql<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("GET_LOCK(");
         push_name(&mut out, self.name)?;
         out.push_sql(&format!(", {}), ", self.seconds));

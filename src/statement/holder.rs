@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use diesel::{
     QueryableByName,
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Binary, Integer, Nullable, Text, Unsigned},
 };
 
-use super::{Statement, cached, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
 use crate::{
     name::LockName,
     session::{ConnectionId, SessionInfo},
@@ -40,8 +39,8 @@ pub(crate) struct WhoHolds<'a> {
     pub(crate) name: &'a LockName,
 }
 
-impl QueryFragment<Mysql> for WhoHolds<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for WhoHolds<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CONNECTION_ID(), IS_USED_LOCK(");
         push_name(&mut out, self.name)?;
         out.push_sql("), 0 /*M! + 1 + @@in_transaction */");
@@ -104,8 +103,8 @@ impl<'a> HeldOn<'a> {
     }
 }
 
-impl QueryFragment<Mysql> for HeldOn<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for HeldOn<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         self.0.walk_ast(out.reborrow())?;
         out.push_sql(", ");
         out.push_sql(SERVER_INCARNATION);
@@ -139,8 +138,8 @@ impl WhoAmI {
     }
 }
 
-impl QueryFragment<Mysql> for WhoAmI {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for WhoAmI {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("GET_LOCK(");
         push_name(&mut out, &self.name)?;
         out.push_sql(", 0), IS_USED_LOCK(");
@@ -218,15 +217,15 @@ impl DescribeSession {
     }
 }
 
-impl QueryFragment<Mysql> for DescribeSession {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for DescribeSession {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("MAX(USER), MAX(HOST), MAX(DB), MAX(LEFT(INFO, 1024)), MAX(TIME) FROM ");
         out.push_sql(match self.list {
             ProcessList::InformationSchema => "information_schema.PROCESSLIST",
             ProcessList::PerformanceSchema => "performance_schema.processlist",
         });
         out.push_sql(" WHERE ID = ");
-        out.push_bind_param::<Unsigned<BigInt>, _>(&self.id)
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.id)
     }
 }
 

@@ -3,6 +3,7 @@
 //! No other module writes SQL. A driver sends it.
 
 pub(crate) mod acquire;
+pub(crate) mod backend;
 #[cfg(feature = "async")]
 pub(crate) mod hang_up;
 pub(crate) mod holder;
@@ -16,13 +17,12 @@ use std::time::Duration;
 #[cfg(feature = "async")]
 use diesel::sql_types::{BigInt, Nullable, Unsigned};
 use diesel::{
-    deserialize::FromSqlRow,
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::Binary,
 };
 
+use self::backend::{FromRow, NamedLockBackend, Sql};
 #[cfg(test)]
 use crate::driver::script::Scripted;
 use crate::name::LockName;
@@ -36,8 +36,8 @@ impl<T> Scripted for T {}
 
 /// A question with one row for an answer: its columns, what follows them, and what the row means. A driver sends it inside a
 /// [`select`].
-pub(crate) trait Statement: Query + QueryFragment<Mysql> + QueryId + Scripted {
-    type Row: FromSqlRow<Self::SqlType, Mysql>;
+pub(crate) trait Statement: Query + Sql + Scripted {
+    type Row: FromRow<Self::SqlType>;
     type Answer: 'static;
 
     /// How long the statement waits for a lock, at most.
@@ -60,12 +60,15 @@ pub(crate) trait Statement: Query + QueryFragment<Mysql> + QueryId + Scripted {
 
 /// Bytes in UTF-8, whatever the session's character set. MySQL would read a text in the session's character set, so that `SET NAMES latin1`
 /// would change the name.
-pub(crate) fn push_name<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
-    out.push_bind_param::<Binary, _>(name.as_str().as_bytes())
+pub(crate) fn push_name<'b, DB: NamedLockBackend>(
+    out: &mut AstPass<'_, 'b, DB>,
+    name: &'b LockName,
+) -> QueryResult<()> {
+    DB::bind::<Binary, _>(out, name.as_str().as_bytes())
 }
 
 /// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.
-pub(crate) fn push_table(out: &mut AstPass<'_, '_, Mysql>, sql: &str) {
+pub(crate) fn push_table<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, sql: &str) {
     out.unsafe_to_cache_prepared();
     out.push_sql(sql);
 }
@@ -115,7 +118,7 @@ pub(crate) struct SelectWithNonce<'a, S> {
 #[cfg(feature = "async")]
 const FILLERS: u32 = 27;
 
-fn push_start<S: Statement>(out: &mut AstPass<'_, '_, Mysql>, statement: &S) {
+fn push_start<S: Statement, DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, statement: &S) {
     if !statement.is_cached() {
         out.unsafe_to_cache_prepared();
     }
@@ -125,8 +128,8 @@ fn push_start<S: Statement>(out: &mut AstPass<'_, '_, Mysql>, statement: &S) {
     }
 }
 
-impl<S: Statement> QueryFragment<Mysql> for Select<'_, S> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend, S: Statement + QueryFragment<DB>> QueryFragment<DB> for Select<'_, S> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_start(&mut out, self.0);
         self.0.walk_ast(out.reborrow())?;
         out.push_sql(" LIMIT 1");
@@ -144,16 +147,16 @@ impl<S: QueryId> QueryId for Select<'_, S> {
 }
 
 #[cfg(feature = "async")]
-impl<S: Statement> QueryFragment<Mysql> for SelectWithNonce<'_, S> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend, S: Statement + QueryFragment<DB>> QueryFragment<DB> for SelectWithNonce<'_, S> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_start(&mut out, self.statement);
         // MySQL takes a bare parameter for a string.
         out.push_sql("COALESCE(CAST(");
-        out.push_bind_param::<Unsigned<BigInt>, _>(&self.number)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.number)?;
         out.push_sql(" AS UNSIGNED)");
         for _ in 0..FILLERS {
             out.push_sql(", ");
-            out.push_bind_param::<Nullable<Unsigned<BigInt>>, _>(&None::<u64>)?;
+            DB::bind::<Nullable<Unsigned<BigInt>>, _>(&mut out, &None::<u64>)?;
         }
         out.push_sql("), ");
         self.statement.walk_ast(out.reborrow())?;

@@ -1,13 +1,12 @@
 //! The release of a lock.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, cached, push_name};
+use super::{Statement, backend::NamedLockBackend, cached, push_name};
 use crate::{name::LockName, session::ConnectionId};
 
 /// The server's answer.
@@ -31,10 +30,10 @@ pub(crate) struct ReleaseLock<'a> {
     pub(crate) seen_as: ConnectionId,
 }
 
-impl QueryFragment<Mysql> for ReleaseLock<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseLock<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("IF(CONNECTION_ID() = ");
-        out.push_bind_param::<Unsigned<BigInt>, _>(&self.session)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
         out.push_sql(", RELEASE_LOCK(");
         push_name(&mut out, self.name)?;
         out.push_sql("), 2), IS_USED_LOCK(");

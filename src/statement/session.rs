@@ -1,19 +1,18 @@
 //! Statements about the session itself: its health, timeouts, leftover state, last error and end.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, cached, not_cached};
+use super::{Statement, backend::NamedLockBackend, cached, not_cached};
 use crate::{name::LockName, session::ConnectionId};
 
 pub(crate) struct Ping;
 
-impl QueryFragment<Mysql> for Ping {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for Ping {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("1");
         Ok(())
     }
@@ -34,8 +33,8 @@ impl Statement for Ping {
 
 pub(crate) struct IsReadOnly;
 
-impl QueryFragment<Mysql> for IsReadOnly {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         // The variable is a number, or from MariaDB 12 on one of several words.
         out.push_sql("CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') AS SIGNED)");
         Ok(())
@@ -74,24 +73,24 @@ pub(crate) struct ExpireOwn;
 
 pub(crate) struct Kill(pub(crate) ConnectionId);
 
-impl QueryFragment<Mysql> for KillOwn {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for KillOwn {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.unsafe_to_cache_prepared();
         out.push_sql(&kill_own());
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for ExpireOwn {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ExpireOwn {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.unsafe_to_cache_prepared();
         out.push_sql("SET SESSION wait_timeout = 1");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for Kill {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for Kill {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.unsafe_to_cache_prepared();
         out.push_sql(&format!("KILL {}", self.0));
         Ok(())
@@ -128,15 +127,15 @@ pub(crate) struct ReadTimeouts;
 #[derive(Clone, Copy)]
 pub(crate) struct SetTimeouts(pub(crate) Timeouts);
 
-impl QueryFragment<Mysql> for ReadTimeouts {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReadTimeouts {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CONNECTION_ID(), @@wait_timeout, @@net_read_timeout, @@net_write_timeout");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for SetTimeouts {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for SetTimeouts {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         let Timeouts { session, wait, read, write } = &self.0;
         out.push_sql("SET SESSION ");
         for (variable, seconds) in
@@ -145,9 +144,9 @@ impl QueryFragment<Mysql> for SetTimeouts {
             out.push_sql(variable);
             // MySQL takes a bare parameter inside IF for a string, and that for no timeout.
             out.push_sql(" = IF(CONNECTION_ID() = ");
-            out.push_bind_param::<Unsigned<BigInt>, _>(session)?;
+            DB::bind::<Unsigned<BigInt>, _>(&mut out, session)?;
             out.push_sql(", CAST(");
-            out.push_bind_param::<Unsigned<BigInt>, _>(seconds)?;
+            DB::bind::<Unsigned<BigInt>, _>(&mut out, seconds)?;
             out.push_sql(" AS UNSIGNED), @@");
             out.push_sql(variable.trim_start_matches(", "));
             out.push_sql(")");
@@ -194,15 +193,15 @@ pub(crate) struct FailInTransaction;
 /// The error number with which it is refused.
 pub(crate) const IN_TRANSACTION: i32 = 1568;
 
-impl QueryFragment<Mysql> for ReleaseAllLocks {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseAllLocks {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CONNECTION_ID(), RELEASE_ALL_LOCKS(), 0 /*M! + 1 + @@in_transaction */");
         Ok(())
     }
 }
 
-impl QueryFragment<Mysql> for FailInTransaction {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for FailInTransaction {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("SET @@transaction_isolation = @@SESSION.transaction_isolation");
         Ok(())
     }
@@ -243,8 +242,8 @@ pub(crate) const NOT_RECORDED: i32 = 0;
 /// Reads what they have left.
 pub(crate) struct ErrorNumber;
 
-impl QueryFragment<Mysql> for ErrorNumber {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ErrorNumber {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         // Without `CAST`, a variable that was never set makes this a text on MariaDB.
         out.push_sql("CAST(IF(@diesel_named_lock_errors > 0 AND @@max_error_count > 0, @diesel_named_lock_error, ");
         out.push_sql(&format!("{NOT_RECORDED}) AS SIGNED)"));

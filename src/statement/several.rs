@@ -1,7 +1,6 @@
 //! Several locks in one statement: acquiring those that are free, and releasing.
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::{BigInt, Nullable, Unsigned},
@@ -10,6 +9,7 @@ use diesel::{
 use super::{
     Statement,
     acquire::{self, push_session},
+    backend::NamedLockBackend,
     cached, push_name, release,
 };
 use crate::name::LockName;
@@ -34,8 +34,8 @@ impl GetLocks<'_> {
     }
 }
 
-impl QueryFragment<Mysql> for GetLocks<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for GetLocks<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         for index in 0..MOST {
             if index == 1 {
                 // Under a pseudo id, the first lock is one too many.
@@ -90,7 +90,11 @@ const OTHER_SESSION: i64 = -1;
 
 impl ReleaseLocks<'_> {
     /// A sum: `column` of each lock, that of the last one in the lowest bit.
-    fn push_bits<'b>(&'b self, out: &mut AstPass<'_, 'b, Mysql>, column: [&str; 2]) -> QueryResult<()> {
+    fn push_bits<'b, DB: NamedLockBackend>(
+        &'b self,
+        out: &mut AstPass<'_, 'b, DB>,
+        column: [&str; 2],
+    ) -> QueryResult<()> {
         for (index, name) in self.names.iter().rev().enumerate() {
             out.push_sql(if index == 0 { "" } else { " + 2 * (" });
             out.push_sql(column[0]);
@@ -102,10 +106,10 @@ impl ReleaseLocks<'_> {
     }
 }
 
-impl QueryFragment<Mysql> for ReleaseLocks<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseLocks<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("IF(CONNECTION_ID() = ");
-        out.push_bind_param::<Unsigned<BigInt>, _>(&self.session)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
         out.push_sql(", ");
         self.push_bits(&mut out, ["COALESCE(RELEASE_LOCK(", "), 0)"])?;
         out.push_sql(&format!(", {OTHER_SESSION}), "));

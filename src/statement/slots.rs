@@ -4,13 +4,12 @@
 //! is released once, by the branch that has acquired the last slot. `ELT` is used as in [`GetLocks`](super::several::GetLocks).
 
 use diesel::{
-    mysql::Mysql,
     query_builder::{AstPass, Query, QueryFragment},
     result::QueryResult,
     sql_types::{BigInt, Double, Nullable, Unsigned},
 };
 
-use super::{Statement, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, not_cached, push_name};
 use crate::{
     name::{LockName, family::FamilyKind, slots::Slots},
     session::ConnectionId,
@@ -60,8 +59,8 @@ fn read(answer: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Answer {
 }
 
 /// The number of the attempt that has just acquired its slot. If it is the last slot, the turnstile is released.
-fn push_acquired<'b>(
-    out: &mut AstPass<'_, 'b, Mysql>,
+fn push_acquired<'b, DB: NamedLockBackend>(
+    out: &mut AstPass<'_, 'b, DB>,
     turnstile: &'b LockName,
     attempt: usize,
     is_last: bool,
@@ -76,8 +75,8 @@ fn push_acquired<'b>(
 }
 
 /// The rest of a `CASE`: each of the slots, without waiting.
-fn push_attempts<'b>(
-    out: &mut AstPass<'_, 'b, Mysql>,
+fn push_attempts<'b, DB: NamedLockBackend>(
+    out: &mut AstPass<'_, 'b, DB>,
     slots: &'b Slots,
     tried: impl Iterator<Item = usize>,
     is_last: bool,
@@ -116,8 +115,8 @@ impl<const SIZE: usize, const IS_LAST: bool> Enter<'_, SIZE, IS_LAST> {
     }
 }
 
-impl<const SIZE: usize, const IS_LAST: bool> QueryFragment<Mysql> for Enter<'_, SIZE, IS_LAST> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend, const SIZE: usize, const IS_LAST: bool> QueryFragment<DB> for Enter<'_, SIZE, IS_LAST> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         let (slots, attempts) = (self.0, (0..SIZE).map(|attempt| self.slot(attempt)));
         out.push_sql("CASE WHEN FIELD(CONNECTION_ID()");
         push_holder(&mut out, slots.turnstile())?;
@@ -169,16 +168,16 @@ pub(crate) struct TakeSlot<'a> {
     pub(crate) is_last: bool,
 }
 
-impl QueryFragment<Mysql> for TakeSlot<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for TakeSlot<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CAST(ELT(2 - GET_LOCK(");
         push_name(&mut out, &self.slots.slots()[self.others[0]])?;
         out.push_sql(", (0 /*M! + 1 */) * ");
-        out.push_bind_param::<Double, _>(&self.pause)?;
+        DB::bind::<Double, _>(&mut out, &self.pause)?;
         out.push_sql("), ");
         push_acquired(&mut out, self.slots.turnstile(), 0, self.is_last)?;
         out.push_sql(", CASE WHEN SLEEP((1 /*M! - 1 */) * ");
-        out.push_bind_param::<Double, _>(&self.pause)?;
+        DB::bind::<Double, _>(&mut out, &self.pause)?;
         out.push_sql(") THEN NULL");
         push_attempts(&mut out, self.slots, self.others.iter().copied(), self.is_last)?;
         out.push_sql(") AS SIGNED), CONNECTION_ID()");
@@ -210,17 +209,17 @@ pub(crate) struct FirstHeld<'a> {
     pub(crate) session: u64,
 }
 
-fn push_holder<'b>(out: &mut AstPass<'_, 'b, Mysql>, name: &'b LockName) -> QueryResult<()> {
+fn push_holder<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: &'b LockName) -> QueryResult<()> {
     out.push_sql(", IS_USED_LOCK(");
     push_name(out, name)?;
     out.push_sql(")");
     Ok(())
 }
 
-impl QueryFragment<Mysql> for FirstHeld<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for FirstHeld<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("FIELD(");
-        out.push_bind_param::<Unsigned<BigInt>, _>(&self.session)?;
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
         self.names.iter().try_for_each(|name| push_holder(&mut out, name))?;
         out.push_sql(")");
         Ok(())
@@ -247,8 +246,8 @@ impl Statement for FirstHeld<'_> {
 /// Asks whether any of the slots is free, and no writer is seen to wait for it: see [`Slots::all_names`].
 pub(crate) struct IsAnyFree<'a>(pub(crate) &'a Slots);
 
-impl QueryFragment<Mysql> for IsAnyFree<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for IsAnyFree<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("(0");
         for name in self.0.slots() {
             out.push_sql(" OR IS_USED_LOCK(");
@@ -285,8 +284,8 @@ pub(crate) struct CountHeld<'a> {
     pub(crate) names: &'a [LockName],
 }
 
-impl QueryFragment<Mysql> for CountHeld<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Mysql>) -> QueryResult<()> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for CountHeld<'_> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("0");
         for name in self.names {
             out.push_sql(" + (IS_USED_LOCK(");

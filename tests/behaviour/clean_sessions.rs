@@ -6,7 +6,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
     prelude::*,
     r2d2::{self, CustomizeConnection, ManageConnection, Pool, PooledConnection, TestCustomizer},
@@ -18,7 +17,7 @@ use diesel_named_lock::{
 };
 use log::Level;
 
-use testkit::{logged::logged, world::*};
+use testkit::{backend::DbConnection, logged::logged, world::*};
 
 use testkit::round_trips::asked;
 
@@ -40,13 +39,13 @@ fn warned_at_check_in(conn: Clean) -> Vec<String> {
     entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect()
 }
 
-fn table(conn: &mut MysqlConnection) -> String {
+fn table(conn: &mut DbConnection) -> String {
     let table = fresh("left");
     sql_query(format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).execute(conn).unwrap();
     table
 }
 
-fn rows(conn: &mut MysqlConnection, table: &str) -> Option<i64> {
+fn rows(conn: &mut DbConnection, table: &str) -> Option<i64> {
     number(conn, &format!("SELECT COUNT(*) AS number FROM {table}"))
 }
 
@@ -225,18 +224,18 @@ fn a_panic_of_a_hook_costs_the_pool_no_place() {
 struct TakesAll(Manager);
 
 impl ManageConnection for TakesAll {
-    type Connection = MysqlConnection;
+    type Connection = DbConnection;
     type Error = r2d2::Error;
 
-    fn connect(&self) -> Result<MysqlConnection, Self::Error> {
+    fn connect(&self) -> Result<DbConnection, Self::Error> {
         self.0.connect()
     }
 
-    fn is_valid(&self, conn: &mut MysqlConnection) -> Result<(), Self::Error> {
+    fn is_valid(&self, conn: &mut DbConnection) -> Result<(), Self::Error> {
         self.0.is_valid(conn)
     }
 
-    fn has_broken(&self, _: &mut MysqlConnection) -> bool {
+    fn has_broken(&self, _: &mut DbConnection) -> bool {
         false
     }
 }
@@ -256,7 +255,7 @@ fn a_transaction_that_diesel_knows_closes_the_connection() {
 #[test]
 fn the_test_transaction_of_a_pool_for_tests_is_kept_open() {
     let (name, table) = (fresh("test_pool"), table(&mut connect()));
-    let customizer: Box<dyn CustomizeConnection<MysqlConnection, r2d2::Error>> = Box::new(TestCustomizer);
+    let customizer: Box<dyn CustomizeConnection<DbConnection, r2d2::Error>> = Box::new(TestCustomizer);
     let builder = Pool::builder().max_size(1).connection_customizer(customizer);
     let pool = builder.build(CleanSessions::new(Manager::new(server().url()))).unwrap();
     let mut conn = pool.get().unwrap();
@@ -284,7 +283,7 @@ fn sections_and_hand_offs_work_on_clean_sessions() {
 }
 
 /// Whether a transaction sees what others commit during it, as it does at the level `READ COMMITTED` only.
-fn sees_others(conn: &mut MysqlConnection, table: &str) -> bool {
+fn sees_others(conn: &mut DbConnection, table: &str) -> bool {
     conn.transaction(|conn| {
         let before = rows(conn, table);
         sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut connect())?;

@@ -1,7 +1,6 @@
 //! On whatever connection Diesel has for MySQL.
 
 use diesel::{
-    MysqlConnection,
     connection::{CacheSize, SimpleConnection},
     prelude::*,
     r2d2::{ConnectionManager, ManageConnection, Pool, TestCustomizer},
@@ -9,10 +8,13 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLockConnection, NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::{
+    backend::{Db, DbConnection},
+    world::*,
+};
 
 /// Code that does not care which kind of connection it gets.
-fn held_inside<C: NamedLockConnection>(conn: &mut C, name: &str) -> bool {
+fn held_inside<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
     let outcome: Result<_, NamedLockError> = conn.with_named_lock(name, SOON, |conn| {
         let inside = conn.transaction(|conn| {
             sql_query("SELECT 1").execute(conn)?;
@@ -40,29 +42,29 @@ fn a_pooled_connection() {
 #[test]
 fn the_connection_inside_a_pooled_one() {
     let (pool, name) = (pool_of_one(), fresh("deref"));
-    assert!(held_inside(&mut *pool.get().unwrap() as &mut MysqlConnection, &name));
+    assert!(held_inside(&mut *pool.get().unwrap() as &mut DbConnection, &name));
     assert_free(&name);
 }
 
 /// A manager that an application wrote, with nothing of Diesel's but the connection.
 #[derive(Debug)]
-struct OwnManager(ConnectionManager<MysqlConnection>);
+struct OwnManager(ConnectionManager<DbConnection>);
 
 impl ManageConnection for OwnManager {
-    type Connection = MysqlConnection;
+    type Connection = DbConnection;
     type Error = diesel::r2d2::Error;
 
-    fn connect(&self) -> Result<MysqlConnection, Self::Error> {
+    fn connect(&self) -> Result<DbConnection, Self::Error> {
         let mut conn = self.0.connect()?;
         conn.batch_execute("SET @connected_by = 'own manager'")?;
         Ok(conn)
     }
 
-    fn is_valid(&self, conn: &mut MysqlConnection) -> Result<(), Self::Error> {
+    fn is_valid(&self, conn: &mut DbConnection) -> Result<(), Self::Error> {
         self.0.is_valid(conn)
     }
 
-    fn has_broken(&self, conn: &mut MysqlConnection) -> bool {
+    fn has_broken(&self, conn: &mut DbConnection) -> bool {
         self.0.has_broken(conn)
     }
 }
@@ -100,6 +102,6 @@ fn a_connection_that_caches_no_statements() {
 #[test]
 fn a_connection_over_tcp() {
     let name = fresh("tcp");
-    assert!(held_inside(&mut MysqlConnection::establish(server().tcp_url()).unwrap(), &name));
+    assert!(held_inside(&mut DbConnection::establish(server().tcp_url()).unwrap(), &name));
     assert_free(&name);
 }

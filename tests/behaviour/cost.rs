@@ -6,7 +6,7 @@ use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
 use test_server::Server;
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 #[derive(QueryableByName)]
 struct Counter {
@@ -17,7 +17,7 @@ struct Counter {
 }
 
 /// What this session has asked the server to do so far.
-pub fn counters(conn: &mut MysqlConnection) -> BTreeMap<String, i64> {
+pub fn counters(conn: &mut DbConnection) -> BTreeMap<String, i64> {
     let query = "SHOW SESSION STATUS WHERE Variable_name IN \
                  ('Com_stmt_prepare', 'Com_stmt_execute', 'Com_stmt_close', 'Com_select', 'Com_kill', 'Questions')";
     let rows: Vec<Counter> = sql_query(query).load(conn).unwrap();
@@ -26,8 +26,8 @@ pub fn counters(conn: &mut MysqlConnection) -> BTreeMap<String, i64> {
 }
 
 /// How much `work` adds to each counter, besides what the counting itself adds.
-fn counted(conn: &mut MysqlConnection, work: impl Fn(&mut MysqlConnection)) -> BTreeMap<String, i64> {
-    let difference = |conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)| {
+fn counted(conn: &mut DbConnection, work: impl Fn(&mut DbConnection)) -> BTreeMap<String, i64> {
+    let difference = |conn: &mut DbConnection, work: &dyn Fn(&mut DbConnection)| {
         let before = counters(conn);
         work(conn);
         let after = counters(conn);
@@ -54,7 +54,7 @@ fn assert_two_round_trips(counted: &BTreeMap<String, i64>) {
 #[test]
 fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
     let (mut conn, name) = (connect(), fresh("cost"));
-    let section = |conn: &mut MysqlConnection| {
+    let section = |conn: &mut DbConnection| {
         conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
@@ -65,7 +65,7 @@ fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
 #[test]
 fn names_and_timeouts_share_the_prepared_statements() {
     let mut conn = connect();
-    let run = |conn: &mut MysqlConnection, timeout| {
+    let run = |conn: &mut DbConnection, timeout| {
         let name = fresh("cost_shared");
         conn.with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
@@ -81,9 +81,9 @@ fn names_and_timeouts_share_the_prepared_statements() {
 #[test]
 fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() {
     let server = Server::start(server().product()).expect("a server");
-    let connect = || MysqlConnection::establish(server.url()).expect("a connection");
+    let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut elsewhere, name) = (connect(), connect(), fresh("cost_after"));
-    let run = |conn: &mut MysqlConnection, name: &str| {
+    let run = |conn: &mut DbConnection, name: &str| {
         conn.with_named_lock(name, Duration::from_millis(1), |_| Ok::<_, NamedLockError>(()))
     };
     assert_eq!(get_lock(&mut elsewhere, &name, 0), Some(1));
@@ -99,7 +99,7 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() 
 #[test]
 fn a_section_with_a_transaction_is_eight_round_trips() {
     let (mut conn, name) = (connect(), fresh("cost_transaction"));
-    let section = |conn: &mut MysqlConnection| {
+    let section = |conn: &mut DbConnection| {
         conn.with_named_lock_transaction(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
@@ -112,7 +112,7 @@ fn a_section_with_a_transaction_is_eight_round_trips() {
 fn trying_in_vain_is_one_round_trip() {
     let (mut conn, name) = (connect(), fresh("cost_try"));
     let elsewhere = hold_elsewhere(&name);
-    let try_it = |conn: &mut MysqlConnection| {
+    let try_it = |conn: &mut DbConnection| {
         let busy = conn.try_with_named_lock(&name, |_| Ok::<_, NamedLockError>(())).unwrap();
         assert_eq!(busy, None);
     };

@@ -6,9 +6,9 @@ use diesel::{prelude::*, result::Error as Diesel, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, SessionInfo};
 use url::Url;
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
-fn timeout(conn: &mut MysqlConnection, name: &str) -> NamedLockError {
+fn timeout(conn: &mut DbConnection, name: &str) -> NamedLockError {
     let outcome: Result<(), NamedLockError> =
         conn.with_named_lock(name, Duration::ZERO, |_| unreachable!("it is held elsewhere"));
     outcome.unwrap_err()
@@ -95,7 +95,7 @@ fn without_privileges_a_timeout_gives_the_holders_id_alone() {
     url.set_username(&user).unwrap();
     url.set_password(None).unwrap();
     url.set_path("/performance_schema");
-    let error = timeout(&mut MysqlConnection::establish(url.as_str()).unwrap(), &name);
+    let error = timeout(&mut DbConnection::establish(url.as_str()).unwrap(), &name);
     let holder = holder_in(&error);
     assert_eq!(holder.connection_id, elsewhere.id);
     assert_eq!((&holder.user, &holder.host, &holder.database), (&None, &None, &None));
@@ -134,8 +134,7 @@ fn code_with_diesels_own_error_gets_ours_inside_it() {
 fn an_error_of_ours_that_travelled_inside_diesels_comes_out_as_it_was() {
     let name = fresh("travelled");
     let _elsewhere = hold_elsewhere(&name);
-    let busy =
-        |conn: &mut MysqlConnection| -> QueryResult<()> { conn.with_named_lock(&name, Duration::ZERO, |_| Ok(())) };
+    let busy = |conn: &mut DbConnection| -> QueryResult<()> { conn.with_named_lock(&name, Duration::ZERO, |_| Ok(())) };
     let outcome: Result<(), NamedLockError> = busy(&mut connect()).map_err(NamedLockError::from);
     assert!(outcome.unwrap_err().is_timeout());
 }

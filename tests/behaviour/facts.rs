@@ -16,7 +16,7 @@ use diesel::{
     sql_types::{Integer, Text},
 };
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::cost::counters;
 
@@ -180,8 +180,8 @@ fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
 #[test]
 fn switching_diesels_statement_cache_off_and_on_empties_it() {
     let mut conn = connect();
-    let prepared = |conn: &mut MysqlConnection| counters(conn)["Com_stmt_prepare"];
-    let typed = |conn: &mut MysqlConnection| plain_get_lock(conn, &fresh("cache")).unwrap();
+    let prepared = |conn: &mut DbConnection| counters(conn)["Com_stmt_prepare"];
+    let typed = |conn: &mut DbConnection| plain_get_lock(conn, &fresh("cache")).unwrap();
     typed(&mut conn);
     let warm = prepared(&mut conn);
     typed(&mut conn);
@@ -217,7 +217,7 @@ fn a_pool_takes_a_connection_back_with_its_locks() {
 
 define_sql_function! { #[sql_name = "GET_LOCK"] fn cached_get_lock(name: Text, seconds: Integer) -> Nullable<Integer>; }
 
-fn plain_get_lock(conn: &mut MysqlConnection, name: &str) -> QueryResult<Option<i32>> {
+fn plain_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Option<i32>> {
     diesel::select(cached_get_lock(name, 10)).get_result(conn)
 }
 

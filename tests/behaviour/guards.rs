@@ -8,7 +8,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
     prelude::*,
     r2d2::{Pool, PooledConnection},
@@ -18,7 +17,7 @@ use diesel::{
 use diesel_named_lock::{ConnectionId, GuardError, LockName, NamedLock, NamedLockError, NamedLockExt, NamedLockGuard};
 use log::Level;
 
-use testkit::{logged::logged, world::*};
+use testkit::{backend::Db, backend::DbConnection, logged::logged, world::*};
 
 use testkit::round_trips::asked;
 
@@ -26,7 +25,7 @@ fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(SOON)
 }
 
-fn own(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection>) -> u64 {
+fn own(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection<Db>>) -> u64 {
     guard.connection_id().get()
 }
 
@@ -48,7 +47,7 @@ fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
 #[test]
 fn a_guard_is_two_round_trips_on_a_warm_connection() {
     let name = fresh("guard_cost");
-    let cycle = |conn: MysqlConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
+    let cycle = |conn: DbConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
     let mut conn = cycle(connect());
     let counting = [asked(&mut conn), asked(&mut conn)];
     let mut conn = cycle(conn);
@@ -276,7 +275,7 @@ fn a_guards_transaction_is_committed_or_rolled_back() {
     let (name, table) = (fresh("guard_tx"), fresh("guard_tx"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let mut guard = lock(&name).acquire(connect()).unwrap();
-    let insert = |conn: &mut MysqlConnection| sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn);
+    let insert = |conn: &mut DbConnection| sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn);
     assert_eq!(guard.transaction(insert), Ok(1));
     let failed: QueryResult<()> = guard.transaction(|conn| {
         insert(conn)?;
@@ -320,7 +319,7 @@ fn a_hook_that_panics_when_the_guard_is_dropped_leaves_no_lock() {
 
 #[test]
 fn the_error_with_the_connection_reads_as_the_error_alone_and_turns_into_it() {
-    fn acquire(name: &str) -> Result<NamedLockGuard<MysqlConnection>, NamedLockError> {
+    fn acquire(name: &str) -> Result<NamedLockGuard<DbConnection>, NamedLockError> {
         Ok(lock(name).no_wait().acquire(connect())?)
     }
     let name = fresh("guard_question_mark");

@@ -9,12 +9,12 @@ use std::{
 };
 
 use diesel::{
-    Connection, MysqlConnection, RunQueryDsl,
+    Connection, RunQueryDsl,
     connection::{Instrumentation, InstrumentationEvent},
 };
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 /// Panics at the n-th end of a statement, and at every later one if it is persistent.
 struct Bomb {
@@ -33,7 +33,7 @@ impl Instrumentation for Bomb {
     }
 }
 
-fn section_with_bomb(conn: &mut MysqlConnection, name: &str, countdown: i32, persistent: bool) -> bool {
+fn section_with_bomb(conn: &mut DbConnection, name: &str, countdown: i32, persistent: bool) -> bool {
     let countdown = Arc::new(AtomicI32::new(countdown));
     conn.set_instrumentation(Bomb { countdown, persistent });
     let unwound = catch_unwind(AssertUnwindSafe(|| {

@@ -13,7 +13,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
     prelude::*,
     r2d2::{ConnectionManager, Pool},
@@ -24,7 +23,10 @@ use diesel_named_lock::{
     pool::{HandedOffEvent, HandleLockEvent, NamedLockPool},
 };
 
-use testkit::world::*;
+use testkit::{
+    backend::{Db, DbConnection},
+    world::*,
+};
 
 use testkit::proxy::Proxy;
 
@@ -52,7 +54,7 @@ fn bounded_by(bound: Duration, name: &str) -> NamedLock {
 }
 
 /// `wait_timeout`, `net_read_timeout`, `net_write_timeout`.
-fn timeouts<C: NamedLockConnection>(conn: &mut C) -> [i64; 3] {
+fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
     ["wait_timeout", "net_read_timeout", "net_write_timeout"]
         .map(|name| number(conn, &format!("SELECT CAST(@@{name} AS SIGNED) AS number")).unwrap())
 }
@@ -133,7 +135,7 @@ fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_connection_for_the_bound() {
 fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_section_for_the_bound() {
     let name = fresh("vanishes");
     the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut MysqlConnection::establish(network.url()).unwrap(), |_| {
+        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |_| {
             vanish();
             Ok(())
         })
@@ -144,7 +146,7 @@ fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_section_for_the_bound() {
 fn a_host_that_vanishes_between_two_pings_keeps_the_lock_for_the_bound() {
     let name = fresh("vanishes_pings");
     the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut MysqlConnection::establish(network.url()).unwrap(), |conn| {
+        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
             conn.keep_alive_while(BOUND / 25, |watch| {
                 thread::sleep(BOUND / 10);
                 vanish();
@@ -161,7 +163,7 @@ fn a_host_that_vanishes_in_the_middle_of_an_answer_keeps_the_lock_for_the_bound(
     let (name, pause) = (fresh("vanishes_answer"), fresh("vanishes_pause"));
     let mut elsewhere = hold_elsewhere(&pause);
     the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut MysqlConnection::establish(network.url()).unwrap(), |conn| {
+        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
             let own = id(conn);
             thread::scope(|scope| {
                 scope.spawn(|| {
@@ -186,7 +188,7 @@ fn a_host_that_vanishes_while_it_waits_is_granted_the_lock_and_keeps_it_for_the_
     let name = fresh("vanishes_waiting");
     let mut elsewhere = hold_elsewhere(&name);
     let (network, mut next) = (Proxy::to(server()), connect());
-    let mut conn = MysqlConnection::establish(network.url()).unwrap();
+    let mut conn = DbConnection::establish(network.url()).unwrap();
     let (own, id_of_next) = (id(&mut conn), id(&mut next));
     thread::scope(|scope| {
         let vanished = scope.spawn(|| bounded(&name).run(&mut conn, |_| Outcome::Ok(())));
@@ -329,7 +331,7 @@ fn a_session_whose_timeouts_were_shortened_in_vain_is_killed() {
 #[test]
 fn it_costs_three_round_trips_more() {
     let (mut conn, name) = (connect(), fresh("bound_cost"));
-    let section = |conn: &mut MysqlConnection| bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
+    let section = |conn: &mut DbConnection| bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
     section(&mut conn);
     assert_eq!(asked_by(&mut conn, section), (5, 0));
 }
@@ -338,7 +340,7 @@ fn it_costs_three_round_trips_more() {
 fn a_connection_that_a_section_can_not_use_is_refused_without_asking() {
     let (mut conn, name) = (connect(), fresh("bound_refused"));
     conn.transaction(|conn| {
-        let refused = |conn: &mut MysqlConnection| {
+        let refused = |conn: &mut DbConnection| {
             let outcome = bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(()));
             assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
         };

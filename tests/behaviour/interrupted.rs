@@ -13,12 +13,12 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
 /// Runs a waiting section, lets `end_it` do something to its session, and returns the outcome and the connection.
-fn interrupt(name: &str, timeout: Duration, end_it: impl FnOnce(u64)) -> (Outcome<()>, MysqlConnection) {
+fn interrupt(name: &str, timeout: Duration, end_it: impl FnOnce(u64)) -> (Outcome<()>, DbConnection) {
     let mut conn = connect();
     let id = id(&mut conn);
     thread::scope(|scope| {
@@ -96,7 +96,7 @@ fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_call
 }
 
 /// Two sessions take two locks in opposite orders, until each has had its turn at both.
-fn cross(first: &str, second: &str, both_hold: &Barrier) -> (MysqlConnection, u32) {
+fn cross(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) {
     let mut conn = connect();
     let mut deadlocks = 0;
     loop {
@@ -203,7 +203,7 @@ impl Tally {
 
 /// Sections on one connection, one after the other, while one session kills their statements and another one takes
 /// the lock now and then, so that there is waiting and a moment of the grant.
-fn rain(lock: &NamedLock, work: impl Fn(&mut MysqlConnection) -> QueryResult<()>) {
+fn rain(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
     let name = lock.names()[0].as_str();
     let mut tally = Tally::default();
     server(); // Its start is not to take from the time.
@@ -298,7 +298,7 @@ fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
     bounded("sessions to be ended under KILL QUERY", || {
         let proxy = Striking::to(server().tcp_url());
         for _ in 0..50 {
-            let mut conn = MysqlConnection::establish(proxy.url()).expect("a connection through the proxy");
+            let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
             let name = fresh("end");
             let (own, dry, clouds) = (id(&mut conn), AtomicBool::new(false), Barrier::new(4));
             thread::scope(|scope| {

@@ -7,7 +7,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
     prelude::*,
     sql_query,
@@ -15,7 +14,7 @@ use diesel::{
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, Section, Watch};
 use test_server::Server;
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use testkit::proxy::Proxy;
 
@@ -34,7 +33,7 @@ fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
 }
 
 /// The server ends it after six seconds of idleness: enough for a ping that is late on a busy machine.
-fn impatient() -> MysqlConnection {
+fn impatient() -> DbConnection {
     let mut conn = connect();
     sql_query("SET SESSION wait_timeout = 6").execute(&mut conn).unwrap();
     conn
@@ -97,7 +96,7 @@ fn it_is_pinged_at_once_and_then_at_every_interval() {
 #[test]
 fn a_ping_is_one_round_trip_on_a_warm_connection() {
     let mut conn = connect();
-    let ping = |conn: &mut MysqlConnection| conn.keep_alive_while(ONCE, |_| ());
+    let ping = |conn: &mut DbConnection| conn.keep_alive_while(ONCE, |_| ());
     ping(&mut conn);
     assert_eq!(asked_by(&mut conn, ping), (1, 0));
 }
@@ -161,7 +160,7 @@ fn pings_that_kill_query_strikes_are_no_loss() {
 #[test]
 fn a_session_that_did_not_answer_is_lost_though_it_lives() {
     let private = Server::start(server().product()).expect("a server of its own");
-    let connect = || MysqlConnection::establish(private.url()).unwrap();
+    let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut conn, mut admin, name) = (connect(), connect(), fresh("refused"));
     // With none, no ping can be prepared.
     let mut allow = |statements: u32| {
@@ -227,7 +226,7 @@ fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
 #[test]
 fn on_a_network_that_goes_silent_the_computation_sees_for_how_long() {
     let (network, name) = (Proxy::to(server()), fresh("silent"));
-    let mut conn = MysqlConnection::establish(network.url()).unwrap();
+    let mut conn = DbConnection::establish(network.url()).unwrap();
     let bound = Duration::from_millis(300);
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
         conn.keep_alive_while(OFTEN, |watch| {

@@ -4,7 +4,7 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
 use url::Url;
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -42,7 +42,7 @@ fn a_roll_back_that_the_accounts_limit_refuses_costs_the_session_and_frees_the_l
         .unwrap();
     let mut url = Url::parse(server().url()).unwrap();
     url.set_username(&account).unwrap();
-    let mut conn = MysqlConnection::establish(url.as_str()).unwrap();
+    let mut conn = DbConnection::establish(url.as_str()).unwrap();
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
         begin(conn)?;
         conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;

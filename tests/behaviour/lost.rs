@@ -12,6 +12,7 @@ use log::Level;
 use test_server::Server;
 
 use testkit::{
+    backend::DbConnection,
     clusters::{connect_to, side_by_side},
     logged::logged,
     world::*,
@@ -308,7 +309,7 @@ fn the_error_of_a_transactions_work_wins_over_that_of_its_rollback() {
 #[test]
 fn a_session_killed_inside_a_transaction_is_one_warning_and_its_loss_can_be_learnt_of() {
     let name = fresh("killed_in_transaction");
-    let work = |conn: &mut MysqlConnection| -> Outcome<()> {
+    let work = |conn: &mut DbConnection| -> Outcome<()> {
         let own = id(conn);
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));

@@ -9,18 +9,18 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
 const LIMIT: Duration = Duration::from_millis(100);
 
-fn set(conn: &mut MysqlConnection, variable: &str) {
+fn set(conn: &mut DbConnection, variable: &str) {
     conn.batch_execute(&format!("SET SESSION {variable}")).unwrap_or_else(|error| panic!("{variable}: {error}"));
 }
 
 /// On a session of its own, which lives and works afterwards.
-fn with_variable(variable: &str, section: impl FnOnce(&mut MysqlConnection)) {
+fn with_variable(variable: &str, section: impl FnOnce(&mut DbConnection)) {
     let mut conn = connect();
     let own = id(&mut conn);
     set(&mut conn, variable);
@@ -143,7 +143,7 @@ fn a_pseudo_thread_id_that_is_another_sessions_number_harms_no_session() {
 fn a_session_that_must_be_killed_is_killed_itself_whatever_its_pseudo_thread_id() {
     let name = fresh("pseudo_killed");
     let proxy = Striking::to(server().tcp_url());
-    let (mut conn, mut other) = (MysqlConnection::establish(proxy.url()).unwrap(), connect());
+    let (mut conn, mut other) = (DbConnection::establish(proxy.url()).unwrap(), connect());
     let (own, others) = (id(&mut conn), id(&mut other));
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
         begin(conn)?;

@@ -5,11 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::MysqlConnection;
 use diesel_named_lock::{InvalidName, LockName, NamedLock, NamedLockError};
 use proptest::prelude::*;
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -177,7 +176,7 @@ fn sections_over_the_same_locks_in_any_order_never_deadlock() {
         for order in orders {
             scope.spawn(move || {
                 let lock = NamedLock::all_of(order).unwrap().timeout(SOON);
-                let mut conn: MysqlConnection = connect();
+                let mut conn: DbConnection = connect();
                 for _ in 0..20 {
                     let outcome: Outcome<()> = lock.run(&mut conn, |_| Ok(()));
                     outcome.unwrap();

@@ -6,10 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{LockName, NamedLock, NamedLockError};
 use scopeguard::guard;
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use testkit::round_trips::{asked, asked_by};
 
@@ -31,7 +31,7 @@ fn lock(names: &[String]) -> NamedLock {
 const PLACES: [usize; 5] = [0, 4, 9, 10, 11];
 
 /// How many of them fulfil the condition, as an onlooker sees it.
-fn count(onlooker: &mut MysqlConnection, names: &[String], condition: &str) -> usize {
+fn count(onlooker: &mut DbConnection, names: &[String], condition: &str) -> usize {
     let each: Vec<_> = names.iter().map(|name| condition.replace("name", &format!("'{name}'"))).collect();
     let query = format!(
         "SELECT CAST(0{} AS SIGNED) AS number",
@@ -54,7 +54,7 @@ fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
     for (count, round_trips) in [(1, 2), (2, 2), (3, 2), (9, 2), (10, 2), (11, 4), (12, 4), (20, 4), (100, 20)] {
         let (mut conn, names) = (connect(), names(count));
         let own = id(&mut conn);
-        let section = |conn: &mut MysqlConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
+        let section = |conn: &mut DbConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
         // One that is left over has one statement if a whole number of seconds remains, and another if not.
         for timeout in [SOON, SOON + Duration::from_millis(500)] {
             lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
@@ -71,7 +71,7 @@ fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
 #[test]
 fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
     let mut conn = connect();
-    let run = |conn: &mut MysqlConnection, count| lock(&names(count)).run(conn, |_| Outcome::Ok(())).unwrap();
+    let run = |conn: &mut DbConnection, count| lock(&names(count)).run(conn, |_| Outcome::Ok(())).unwrap();
     run(&mut conn, 7);
     let prepared = [2, 10].map(|count| asked_by(&mut conn, |conn| run(conn, count)).1);
     assert_eq!(prepared, [1, 1], "the release, which is prepared for each number");

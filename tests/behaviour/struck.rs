@@ -4,7 +4,7 @@ use std::{mem, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -24,8 +24,8 @@ impl Struck {
         Self { proxy, times, name: fresh("struck"), other_name: fresh("struck_too") }
     }
 
-    fn connect(&self) -> MysqlConnection {
-        MysqlConnection::establish(self.proxy.url()).expect("a connection through the proxy")
+    fn connect(&self) -> DbConnection {
+        DbConnection::establish(self.proxy.url()).expect("a connection through the proxy")
     }
 
     /// From now on. May end a section's work.
@@ -52,7 +52,7 @@ impl Struck {
 }
 
 /// Runs `section` on a connection of its own, for each number of strikes. What is held afterwards is checked here.
-fn for_all_times(place: &str, section: impl Fn(&Struck, &mut MysqlConnection)) {
+fn for_all_times(place: &str, section: impl Fn(&Struck, &mut DbConnection)) {
     for times in TIMES {
         let struck = Struck::new(times);
         let mut conn = struck.connect();
@@ -64,7 +64,7 @@ fn for_all_times(place: &str, section: impl Fn(&Struck, &mut MysqlConnection)) {
     }
 }
 
-type Section = fn(&Struck, &mut MysqlConnection) -> Outcome<()>;
+type Section = fn(&Struck, &mut DbConnection) -> Outcome<()>;
 
 /// Each ends as if nothing had happened.
 const SECTIONS: [(&str, Section); 13] = [
@@ -160,7 +160,7 @@ fn a_guard_that_is_watched_is_not_lost_however_often_its_pings_are_struck() {
     });
 }
 
-fn wait_timeout(conn: &mut MysqlConnection) -> Option<i64> {
+fn wait_timeout(conn: &mut DbConnection) -> Option<i64> {
     number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number")
 }
 
@@ -254,7 +254,7 @@ fn an_inner_section_whose_statement_is_never_answered_costs_the_connection_and_p
         (NamedLock::new(fresh("unmarked")).unwrap().idle_limit(SOON), "SET SESSION wait_timeout"),
     ] {
         let (proxy, outer_name) = (Striking::to(server().tcp_url()), fresh("outer"));
-        let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+        let mut conn = DbConnection::establish(proxy.url()).unwrap();
         let outer: Outcome<()> = conn.with_named_lock(&*outer_name, SOON, |conn| {
             proxy.strike(STRIKES, sql);
             let inner: Outcome<()> = lock.run(conn, |_| unreachable!("struck"));

@@ -10,14 +10,14 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockError, Section};
 
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
 
 /// A section whose transaction ends with `outcome`, and is struck so many times from then on. Its session must live.
 fn struck(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     let (proxy, name) = (Striking::to(server().tcp_url()), fresh("struck_transaction"));
-    let mut conn = MysqlConnection::establish(proxy.url()).expect("a connection through the proxy");
+    let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let session = id(&mut conn);
     let lock = NamedLock::new(&name).unwrap().timeout(SOON);
     let told = lock.run_transaction(&mut conn, |_| {
@@ -45,7 +45,7 @@ fn a_rollback_of_a_sections_transaction_that_is_struck_costs_neither_the_session
 #[test]
 fn a_savepoint_that_stays_is_reported_in_place_of_the_works_error() {
     let proxy = Striking::to(server().tcp_url());
-    let conn = MysqlConnection::establish(proxy.url()).expect("a connection through the proxy");
+    let conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let mut guard = NamedLock::new(fresh("savepoint")).unwrap().acquire(conn).unwrap();
     begin(&mut *guard).unwrap();
     let told: Result<(), Error> = guard.transaction(|_| {

@@ -16,7 +16,7 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 fn counter() -> String {
     let table = fresh("trouble");
@@ -28,7 +28,7 @@ fn counter() -> String {
     table
 }
 
-fn read(conn: &mut MysqlConnection, table: &str) -> Option<i64> {
+fn read(conn: &mut DbConnection, table: &str) -> Option<i64> {
     number(conn, &format!("SELECT CAST(n AS SIGNED) AS number FROM {table}"))
 }
 

@@ -9,7 +9,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{CacheSize, Instrumentation, InstrumentationEvent, SimpleConnection},
     prelude::*,
     r2d2::PooledConnection,
@@ -18,18 +17,22 @@ use diesel::{
 use diesel_named_lock::{KeepAliveError, NamedLock, NamedLockConnection, NamedLockError, NamedLockGuard, WatchedGuard};
 use test_server::Server;
 
-use testkit::{proxy::Proxy, world::*};
+use testkit::{
+    backend::{Db, DbConnection},
+    proxy::Proxy,
+    world::*,
+};
 
 use testkit::round_trips::last_statement;
 
 const OFTEN: Duration = Duration::from_millis(10);
 const ONCE: Duration = Duration::from_secs(3600);
 
-fn guard_on<C: NamedLockConnection>(conn: C, name: &str) -> NamedLockGuard<C> {
+fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {
     NamedLock::new(name).unwrap().timeout(SOON).acquire(conn).unwrap()
 }
 
-fn watched(name: &str) -> WatchedGuard<NamedLockGuard<MysqlConnection>> {
+fn watched(name: &str) -> WatchedGuard<NamedLockGuard<DbConnection>> {
     guard_on(connect(), name).keep_alive(OFTEN).unwrap()
 }
 
@@ -40,7 +43,7 @@ fn pooled(name: &str) -> WatchedGuard<NamedLockGuard<PooledConnection<Manager>>>
 /// How long the server lets an impatient session be idle: enough for a ping that is late on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 
-fn impatient() -> MysqlConnection {
+fn impatient() -> DbConnection {
     let mut conn = connect();
     sql_query("SET SESSION wait_timeout = 6").execute(&mut conn).unwrap();
     conn
@@ -52,7 +55,7 @@ fn kill_and_wait(own: u64) {
 }
 
 #[track_caller]
-fn assert_lost<C: NamedLockConnection>(guard: NamedLockGuard<C>) {
+fn assert_lost<C: NamedLockConnection<Db>>(guard: NamedLockGuard<C>) {
     let failed = guard.release().err().expect("the lock is lost");
     assert!(matches!(failed.error, NamedLockError::Lost { .. }), "{failed:?}");
 }
@@ -141,7 +144,7 @@ fn a_lock_that_the_server_calls_free_is_lost_though_the_session_lives() {
 #[test]
 fn an_interval_that_can_not_be_kept_gives_the_guard_back() {
     let name = fresh("watched_interval");
-    let refused = |guard: NamedLockGuard<MysqlConnection>, interval| {
+    let refused = |guard: NamedLockGuard<DbConnection>, interval| {
         let refused = guard.keep_alive(interval).unwrap_err();
         let KeepAliveError::InvalidInterval { longest, .. } = &refused else { panic!("{refused:?}") };
         let (longest, message) = (*longest, refused.to_string());
@@ -243,7 +246,7 @@ fn pings_that_kill_query_strikes_are_no_loss() {
 #[test]
 fn a_session_that_did_not_answer_is_lost_though_it_lives() {
     let private = Server::start(server().product()).expect("a server of its own");
-    let connect = || MysqlConnection::establish(private.url()).unwrap();
+    let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut admin, name) = (connect(), fresh("watched_refused"));
     // With none, no ping can be prepared.
     let mut allow = |statements: u32| {
@@ -263,7 +266,7 @@ fn a_session_that_did_not_answer_is_lost_though_it_lives() {
 fn on_a_network_that_goes_silent_the_loss_is_reported_after_the_wait_timeout_and_a_drop_does_not_hang() {
     let (network, name) = (Proxy::to(server()), fresh("watched_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
-    let watched = lock.acquire(MysqlConnection::establish(network.url()).unwrap()).unwrap();
+    let watched = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = watched.keep_alive(OFTEN).unwrap();
     assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network speaks");
     network.silence();
@@ -282,7 +285,7 @@ fn on_a_network_that_goes_silent_the_loss_is_reported_after_the_wait_timeout_and
 fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
     let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
-    let guard = lock.acquire(MysqlConnection::establish(network.url()).unwrap()).unwrap();
+    let guard = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let own = guard.connection_id().get();
     let watched = guard.keep_alive(WAIT_TIMEOUT / 3).unwrap();
     let mut before = Duration::ZERO;
@@ -303,7 +306,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
 fn a_loss_that_was_reported_stays_one_when_the_network_speaks_again() {
     let (network, name) = (Proxy::to(server()), fresh("watched_again"));
     let guard = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
-    let guard = guard.acquire(MysqlConnection::establish(network.url()).unwrap()).unwrap();
+    let guard = guard.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = guard.keep_alive(OFTEN).unwrap();
     network.silence();
     assert!(watched.lost(SOON));

@@ -7,13 +7,14 @@ use std::{
 
 use diesel::{QueryableByName, sql_query, sql_types::BigInt};
 use diesel_async::{
-    AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection,
+    RunQueryDsl, SimpleAsyncConnection,
     pooled_connection::{AsyncDieselConnectionManager, bb8},
 };
 use diesel_named_lock::{
     NamedLockError, Section,
     nonblocking::{NamedLock, pool::NamedLockPool},
 };
+use testkit::{backend::AsyncDbConnection, backend::Db};
 use tokio::{
     runtime::{Builder, Runtime},
     select,
@@ -26,13 +27,13 @@ use crate::{
     stage::{Stage, Work},
 };
 
-type Manager = AsyncDieselConnectionManager<AsyncMysqlConnection>;
-pub type Conn = bb8::PooledConnection<'static, AsyncMysqlConnection>;
+type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
+pub type Conn = bb8::PooledConnection<'static, AsyncDbConnection>;
 
 pub struct Room<'s> {
     stage: &'s Stage,
     runtime: Runtime,
-    pool: bb8::Pool<AsyncMysqlConnection>,
+    pool: bb8::Pool<AsyncDbConnection>,
 }
 
 #[derive(QueryableByName)]
@@ -72,7 +73,7 @@ impl<'s> Room<'s> {
     }
 
     /// With a second connection, to kill the session of the first.
-    pub fn locks(&self) -> NamedLockPool<bb8::Pool<AsyncMysqlConnection>> {
+    pub fn locks(&self) -> NamedLockPool<bb8::Pool<AsyncDbConnection>, Db> {
         NamedLockPool::new(self.pool.clone())
     }
 

@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{MysqlConnection, prelude::*, sql_query};
+use diesel::{prelude::*, sql_query};
+use testkit::backend::DbConnection;
 
 use crate::{
     race::Race,
@@ -79,7 +80,7 @@ pub fn connection_killed_during_the_work(stage: &Stage) {
 }
 
 /// Waits on the server until it is killed.
-fn long_statement(conn: &mut MysqlConnection) -> Work {
+fn long_statement(conn: &mut DbConnection) -> Work {
     sql_query("SELECT COUNT(*) FROM (SELECT 1 AS one) AS t WHERE SLEEP(600) = one").execute(conn)?;
     Result::Ok(())
 }

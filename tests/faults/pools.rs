@@ -6,12 +6,12 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection, RunQueryDsl,
+    RunQueryDsl,
     r2d2::{self, CustomizeConnection, Pool},
     sql_query,
 };
 
-use testkit::striking::Striking;
+use testkit::{backend::DbConnection, striking::Striking};
 
 use crate::{
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
@@ -99,10 +99,10 @@ fn untested_killed_in_failing_work(stage: &Stage) {
 
 /// Keeps every connection that the pool removes.
 #[derive(Clone, Default)]
-struct Hoard(Arc<Mutex<Vec<MysqlConnection>>>);
+struct Hoard(Arc<Mutex<Vec<DbConnection>>>);
 
-impl CustomizeConnection<MysqlConnection, r2d2::Error> for Hoard {
-    fn on_release(&self, conn: MysqlConnection) {
+impl CustomizeConnection<DbConnection, r2d2::Error> for Hoard {
+    fn on_release(&self, conn: DbConnection) {
         self.0.lock().unwrap().push(conn);
     }
 }

@@ -10,7 +10,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::SimpleConnection,
     prelude::*,
     r2d2::{ConnectionManager, Pool, PooledConnection},
@@ -18,6 +17,7 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockConnection, NamedLockError, Section, pool::NamedLockPool};
 use test_server::Server;
+use testkit::backend::{Db, DbConnection};
 
 use crate::{
     lock::Kind,
@@ -26,7 +26,7 @@ use crate::{
     sql::*,
 };
 
-pub type Manager = ConnectionManager<MysqlConnection>;
+pub type Manager = ConnectionManager<DbConnection>;
 pub type Connections = Pool<Manager>;
 pub type Checkout = PooledConnection<Manager>;
 pub type Locks = NamedLockPool<Manager>;
@@ -41,9 +41,9 @@ pub struct Stage {
     pub name: String,
     pub kind: Kind,
     /// The session that kills, asks who waits, and the like.
-    control: Mutex<MysqlConnection>,
+    control: Mutex<DbConnection>,
     /// The session that wants the lock next.
-    successor: Mutex<MysqlConnection>,
+    successor: Mutex<DbConnection>,
     bystander: Mutex<Bystander>,
     observed: Mutex<Observed>,
     /// The sessions that went through a fault.
@@ -53,14 +53,14 @@ pub struct Stage {
 
 /// A session that holds a lock of its own all the time.
 struct Bystander {
-    conn: MysqlConnection,
+    conn: DbConnection,
     id: u64,
     lock: String,
 }
 
 /// Somebody who holds the lock that the scenario wants.
 pub struct Rival {
-    pub conn: MysqlConnection,
+    pub conn: DbConnection,
     pub id: u64,
 }
 
@@ -106,7 +106,7 @@ impl Stage {
         self.kind.lock(&self.name).timeout(PATIENCE)
     }
 
-    pub fn connect(&self) -> MysqlConnection {
+    pub fn connect(&self) -> DbConnection {
         connect(self.server.url())
     }
 
@@ -143,7 +143,7 @@ impl Stage {
         Rival { conn, id }
     }
 
-    pub fn control(&self) -> MutexGuard<'_, MysqlConnection> {
+    pub fn control(&self) -> MutexGuard<'_, DbConnection> {
         self.control.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -201,7 +201,7 @@ impl Stage {
     }
 
     /// Runs a section, notes what its caller sees, and makes sure that nothing of the work got lost.
-    pub fn section<C: NamedLockConnection>(
+    pub fn section<C: NamedLockConnection<Db>>(
         &self,
         lock: &NamedLock,
         conn: &mut C,
@@ -401,7 +401,7 @@ impl Stage {
 }
 
 impl Bystander {
-    fn holding(lock: String, mut conn: MysqlConnection) -> Self {
+    fn holding(lock: String, mut conn: DbConnection) -> Self {
         assert!(get_lock(&mut conn, &lock, Duration::ZERO).expect("GET_LOCK"));
         let id = id(&mut conn);
         Self { conn, id, lock }

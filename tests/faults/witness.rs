@@ -6,9 +6,10 @@ use std::sync::{
 };
 
 use diesel::{
-    Connection, MysqlConnection,
+    Connection,
     connection::{Instrumentation, InstrumentationEvent},
 };
+use testkit::backend::DbConnection;
 
 use crate::{
     sql::{holder, id},
@@ -24,7 +25,7 @@ pub struct Failures {
 
 /// A hook that asks from a session of its own.
 struct Witness {
-    conn: MysqlConnection,
+    conn: DbConnection,
     name: String,
     of: u64,
     failures: Failures,

@@ -10,26 +10,16 @@ use diesel::{
 };
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    the_newest_token_passes_and_an_older_one_is_stale,
-    a_token_that_was_never_given_out_is_refused,
-    a_check_outside_of_a_transaction_is_refused_before_any_io,
-    a_writer_that_comes_too_late_writes_nothing,
-    between_a_check_and_the_commit_no_newer_token_is_given_out,
-    two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting,
-    sections_and_checks_side_by_side_never_end_in_a_deadlock,
-    a_check_works_within_a_test_transaction,
-];
-
 /// A check in a transaction of its own.
-fn check(conn: &mut MysqlConnection, name: &str, token: u64) -> Result<(), FenceError> {
+fn check(conn: &mut DbConnection, name: &str, token: u64) -> Result<(), FenceError> {
     conn.transaction(|conn| fence::check(conn, name, fencing(token)))
 }
 
+#[test]
 fn the_newest_token_passes_and_an_older_one_is_stale() {
     let (database, name) = (database_with_fences(), fresh("checked"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
@@ -49,6 +39,7 @@ fn the_newest_token_passes_and_an_older_one_is_stale() {
     check(&mut writer, &name, newest).unwrap();
 }
 
+#[test]
 fn a_token_that_was_never_given_out_is_refused() {
     let (database, name) = (database_with_fences(), fresh("unknown"));
     let mut conn = database.connect();
@@ -61,6 +52,7 @@ fn a_token_that_was_never_given_out_is_refused() {
     assert_eq!(refused(&mut conn), Some(fencing(1)));
 }
 
+#[test]
 fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
     let (mut conn, name) = (connect(), fresh("outside"));
     let own = id(&mut conn);
@@ -70,6 +62,7 @@ fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
     assert!(matches!(outcome, Err(FenceError::NoTransaction { .. })), "{outcome:?}");
 }
 
+#[test]
 fn a_writer_that_comes_too_late_writes_nothing() {
     let (database, name) = (database_with_fences(), fresh("late"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
@@ -89,6 +82,7 @@ fn a_writer_that_comes_too_late_writes_nothing() {
     assert_eq!(number(&mut writer, "SELECT COUNT(*) AS number FROM reports"), Some(0));
 }
 
+#[test]
 fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
     let (database, name) = (database_with_fences(), fresh("between"));
     let (mut next, mut writer) = (database.connect(), database.connect());
@@ -111,6 +105,7 @@ fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
     });
 }
 
+#[test]
 fn two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting() {
     let (database, a, b) = (database_with_fences(), fresh("a"), fresh("b"));
     tokens(&mut database.connect(), &[&a, &b]);
@@ -136,6 +131,7 @@ fn two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting() {
 }
 
 /// Also if rows are new, and if there are none yet, so that gaps are locked.
+#[test]
 fn sections_and_checks_side_by_side_never_end_in_a_deadlock() {
     const ROUNDS: u32 = 60;
     let (database, name) = (database_with_fences(), fresh("side"));
@@ -160,6 +156,7 @@ fn sections_and_checks_side_by_side_never_end_in_a_deadlock() {
     assert_eq!(count, Some(4 * i64::from(ROUNDS)));
 }
 
+#[test]
 fn a_check_works_within_a_test_transaction() {
     let (database, name) = (database_with_fences(), fresh("test_transaction"));
     let mut conn = database.connect();

@@ -5,11 +5,12 @@ use diesel_named_lock::{NamedLockError, fence::FenceError};
 use rustix::process::{Pid, Signal, kill_process};
 use test_server::{Product, Server};
 
-use testkit::world::{PATIENCE, SOON};
+use testkit::{
+    backend::DbConnection,
+    world::{PATIENCE, SOON},
+};
 
 use crate::stage::*;
-
-testkit::trials![tokens_continue_after_a_crash_and_a_restart_of_the_server];
 
 /// A server of its own, for it is hurt.
 fn server_with_fences() -> Server {
@@ -18,8 +19,8 @@ fn server_with_fences() -> Server {
     server
 }
 
-fn connect(server: &Server) -> MysqlConnection {
-    MysqlConnection::establish(server.url()).expect("a connection")
+fn connect(server: &Server) -> DbConnection {
+    DbConnection::establish(server.url()).expect("a connection")
 }
 
 fn kill(server: &Server) {
@@ -28,6 +29,7 @@ fn kill(server: &Server) {
     assert!(server.ends_within(SOON), "the server outlived SIGKILL");
 }
 
+#[test]
 fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
     let mut server = server_with_fences();
     assert_eq!(tokens(&mut connect(&server), &["stock", "stock"]), [1, 2]);

@@ -6,23 +6,16 @@ use diesel_named_lock::{
     fence::{self, FenceError},
 };
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    without_the_table_the_error_names_the_migration_and_the_work_has_not_run,
-    another_failure_is_not_reported_as_a_missing_table,
-    a_lock_that_was_lost_is_told,
-    a_bad_name_is_refused_before_any_io,
-    an_error_that_travels_inside_diesels_comes_out_as_it_was,
-];
-
-fn no_token(conn: &mut MysqlConnection, name: &str) -> FenceError {
+fn no_token(conn: &mut DbConnection, name: &str) -> FenceError {
     conn.with_fenced_lock(name, SOON, |_, _| -> Result<(), FenceError> { unreachable!("there is no token") })
         .unwrap_err()
 }
 
+#[test]
 fn without_the_table_the_error_names_the_migration_and_the_work_has_not_run() {
     let (database, name) = (database(), fresh("no_table"));
     let mut conn = database.connect();
@@ -37,6 +30,7 @@ fn without_the_table_the_error_names_the_migration_and_the_work_has_not_run() {
     assert_eq!(token(&mut conn, &name), 1, "the same connection continues");
 }
 
+#[test]
 fn another_failure_is_not_reported_as_a_missing_table() {
     let (database, name) = (database_with_fences(), fresh("read_only"));
     let mut conn = database.connect();
@@ -48,6 +42,7 @@ fn another_failure_is_not_reported_as_a_missing_table() {
     assert_eq!(token(&mut conn, &name), 1, "the same connection continues");
 }
 
+#[test]
 fn a_lock_that_was_lost_is_told() {
     let (database, name) = (database_with_fences(), fresh("lost"));
     let outcome = database.connect().with_fenced_lock(&name, SOON, |conn, _| {
@@ -57,6 +52,7 @@ fn a_lock_that_was_lost_is_told() {
     assert!(matches!(outcome, Err(FenceError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
 }
 
+#[test]
 fn a_bad_name_is_refused_before_any_io() {
     let mut conn = connect();
     let own = id(&mut conn);
@@ -69,6 +65,7 @@ fn a_bad_name_is_refused_before_any_io() {
     }
 }
 
+#[test]
 fn an_error_that_travels_inside_diesels_comes_out_as_it_was() {
     let (database, name) = (database_with_fences(), fresh("travels"));
     let (mut holder, mut writer) = (database.connect(), database.connect());

@@ -3,19 +3,21 @@
 use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::BigInt};
 use diesel_named_lock::fence::FenceError;
 use testkit::{
+    backend::DbConnection,
     child::{self, Child},
     world::*,
 };
 
 use crate::stage::*;
 
-testkit::trials![tokens_of_several_processes_go_up_in_the_order_of_their_sections];
-
 const SECTIONS_EACH: usize = 25;
 
+const CHILD_TEST: [&str; 3] =
+    ["--exact", "processes::tokens_of_several_processes_go_up_in_the_order_of_their_sections", "--nocapture"];
+
 /// In a child: appends the token of each section to a table.
-pub fn main(arguments: &[String]) {
-    let mut conn = MysqlConnection::establish(&arguments[0]).expect("a connection");
+fn child_main(arguments: &[String]) {
+    let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     for _ in 0..SECTIONS_EACH {
         let section: Result<_, FenceError> = conn.with_fenced_lock(&arguments[1], SOON, |conn, token| {
             let insert = sql_query("INSERT INTO sections (token) VALUES (?)");
@@ -32,11 +34,15 @@ struct Row {
     token: i64,
 }
 
+#[test]
 fn tokens_of_several_processes_go_up_in_the_order_of_their_sections() {
+    if let Some(arguments) = child::arguments() {
+        return child_main(&arguments);
+    }
     let (database, name) = (database_with_fences(), fresh("processes"));
     let mut conn = database.connect();
     conn.batch_execute("CREATE TABLE sections (id BIGINT AUTO_INCREMENT PRIMARY KEY, token BIGINT NOT NULL)").unwrap();
-    let mut processes: Vec<Child> = (0..6).map(|_| Child::start(&[&database.url, &name], &[])).collect();
+    let mut processes: Vec<Child> = (0..6).map(|_| Child::start(&[&database.url, &name], &CHILD_TEST)).collect();
 
     let mut killed = processes.pop().expect("a process");
     (0..5).for_each(|_| assert_eq!(killed.hear(), "one more"));

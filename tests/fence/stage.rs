@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     LockName, NamedLockConnection, NamedLockError, NamedLockExt,
     fence::{self, FenceError, FencingToken},
 };
 
 pub use testkit::database::{Database, database};
-use testkit::world::SOON;
+use testkit::{
+    backend::{Db, DbConnection},
+    world::SOON,
+};
 
 /// The SQL that this crate ships, as somebody would copy it.
 pub const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
@@ -21,7 +24,7 @@ pub fn database_with_fences() -> Database {
 }
 
 /// Sections that begin with a token.
-pub trait FenceExt: NamedLockConnection {
+pub trait FenceExt: NamedLockConnection<Db> {
     fn with_fenced_lock<T, E, F>(&mut self, name: impl AsRef<str>, timeout: Duration, work: F) -> Result<T, E>
     where
         E: From<FenceError> + From<NamedLockError>,
@@ -35,15 +38,15 @@ pub trait FenceExt: NamedLockConnection {
     }
 }
 
-impl<C: NamedLockConnection> FenceExt for C {}
+impl<C: NamedLockConnection<Db>> FenceExt for C {}
 
 /// A section that does nothing: its token.
-pub fn token(conn: &mut MysqlConnection, name: &str) -> u64 {
+pub fn token(conn: &mut DbConnection, name: &str) -> u64 {
     let token: Result<_, FenceError> = conn.with_fenced_lock(name, SOON, |_, token| Ok(token.get()));
     token.expect("a token")
 }
 
-pub fn tokens(conn: &mut MysqlConnection, names: &[&str]) -> Vec<u64> {
+pub fn tokens(conn: &mut DbConnection, names: &[&str]) -> Vec<u64> {
     names.iter().map(|name| token(conn, name)).collect()
 }
 

@@ -8,25 +8,18 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 use crate::stage::*;
-
-testkit::trials![
-    a_token_is_given_out_however_often_a_statement_is_struck,
-    a_table_whose_statements_are_struck_beyond_the_bound_is_not_said_to_be_missing,
-    a_check_whose_statement_is_killed_is_repeated,
-    under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row,
-    under_a_rain_of_kill_query_each_token_is_newer_than_the_last,
-];
 
 const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_INSERT_ID()"];
 
 /// A token that is spent twice leaves a gap. Tokens still go up.
+#[test]
 fn a_token_is_given_out_however_often_a_statement_is_struck() {
     let (database, name) = (database_with_fences(), fresh("struck"));
     let proxy = Striking::to(&database.tcp_url());
-    let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let mut last = 0;
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| [1, 2, 9].map(|times| (statement, times))) {
         proxy.strike(times, statement);
@@ -42,10 +35,11 @@ fn a_token_is_given_out_however_often_a_statement_is_struck() {
     }
 }
 
+#[test]
 fn a_table_whose_statements_are_struck_beyond_the_bound_is_not_said_to_be_missing() {
     let (database, name) = (database_with_fences(), fresh("struck_on"));
     let proxy = Striking::to(&database.tcp_url());
-    let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
     proxy.strike(u32::MAX, "named_lock_fences");
     let outcome: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |_, _| unreachable!("no token"));
     assert!(matches!(outcome, Err(FenceError::NoToken { .. })), "{outcome:?}");
@@ -54,6 +48,7 @@ fn a_table_whose_statements_are_struck_beyond_the_bound_is_not_said_to_be_missin
 }
 
 /// The row is locked, so that the statement lasts until it is killed.
+#[test]
 fn a_check_whose_statement_is_killed_is_repeated() {
     let (database, name) = (database_with_fences(), fresh("killed_check"));
     let (mut writer, mut other) = (database.connect(), database.connect());
@@ -72,7 +67,7 @@ fn a_check_whose_statement_is_killed_is_repeated() {
 }
 
 /// Does something again and again while its session's statements are killed. Returns how often it was done.
-fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut MysqlConnection) -> bool) -> u32 {
+fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
     let mut conn = database.connect();
     let own = AtomicU64::new(id(&mut conn));
     while_queries_are_killed(&own, Duration::from_micros(100), || {
@@ -91,6 +86,7 @@ fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut 
 }
 
 /// Otherwise, the nodes of a cluster would see no conflict with the next token.
+#[test]
 fn under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row() {
     let (database, name) = (database_with_fences(), fresh("rain"));
     let mut onlooker = database.connect();
@@ -111,6 +107,7 @@ fn under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row() {
     assert!(passed > 0);
 }
 
+#[test]
 fn under_a_rain_of_kill_query_each_token_is_newer_than_the_last() {
     let (database, name) = (database_with_fences(), fresh("tokens_in_the_rain"));
     let mut last = 0;

@@ -8,21 +8,11 @@ use std::{
 use diesel::{prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{NamedLockError, fence::FenceError};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    tokens_begin_at_one_and_go_up_by_every_section,
-    each_lock_has_its_own_tokens,
-    names_that_differ_in_letter_case_share_their_tokens,
-    the_token_is_committed_before_the_work_begins,
-    a_token_is_spent_whatever_becomes_of_the_work,
-    a_section_whose_session_was_killed_is_lost_and_its_token_spent,
-    a_section_that_does_not_get_the_lock_spends_no_token,
-    a_section_with_a_token_takes_seven_round_trips,
-];
-
+#[test]
 fn tokens_begin_at_one_and_go_up_by_every_section() {
     let (database, name) = (database_with_fences(), fresh("stock"));
     let pool = database.pool_of_one();
@@ -31,6 +21,7 @@ fn tokens_begin_at_one_and_go_up_by_every_section() {
     assert_sound(&pool, &name);
 }
 
+#[test]
 fn each_lock_has_its_own_tokens() {
     let (database, plain) = (database_with_fences(), fresh("e"));
     // All of them are different locks, to both servers. The last is as long as can be, in characters and in bytes.
@@ -44,6 +35,7 @@ fn each_lock_has_its_own_tokens() {
 }
 
 /// On MySQL they are one lock.
+#[test]
 fn names_that_differ_in_letter_case_share_their_tokens() {
     let (database, lower) = (database_with_fences(), fresh("straße"));
     let mut conn = database.connect();
@@ -51,6 +43,7 @@ fn names_that_differ_in_letter_case_share_their_tokens() {
     assert_eq!(tokens(&mut conn, &[&lower, &mixed, &lower]), [1, 2, 3]);
 }
 
+#[test]
 fn the_token_is_committed_before_the_work_begins() {
     let (database, name) = (database_with_fences(), fresh("committed"));
     let outcome: Result<_, FenceError> = database.connect().with_fenced_lock(&name, SOON, |_, token| {
@@ -61,6 +54,7 @@ fn the_token_is_committed_before_the_work_begins() {
     outcome.unwrap();
 }
 
+#[test]
 fn a_token_is_spent_whatever_becomes_of_the_work() {
     let (database, name) = (database_with_fences(), fresh("spent"));
     let mut conn = database.connect();
@@ -80,6 +74,7 @@ fn a_token_is_spent_whatever_becomes_of_the_work() {
     assert_free(&name);
 }
 
+#[test]
 fn a_section_whose_session_was_killed_is_lost_and_its_token_spent() {
     let (database, name) = (database_with_fences(), fresh("killed"));
     let pool = database.pool_of_one();
@@ -96,6 +91,7 @@ fn a_section_whose_session_was_killed_is_lost_and_its_token_spent() {
     assert_eq!(token(&mut pool.get().unwrap(), &name), 3);
 }
 
+#[test]
 fn a_section_that_does_not_get_the_lock_spends_no_token() {
     let (database, name) = (database_with_fences(), fresh("busy"));
     let elsewhere = hold_elsewhere(&name);
@@ -113,13 +109,14 @@ struct Counter {
 }
 
 /// By the server's own counters: statements executed and prepared.
-fn round_trips_so_far(conn: &mut MysqlConnection) -> i64 {
+fn round_trips_so_far(conn: &mut DbConnection) -> i64 {
     let query = sql_query("SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')");
     let rows: Vec<Counter> = query.load(conn).unwrap();
     assert_eq!(rows.len(), 2);
     rows.iter().map(|row| row.value.parse::<i64>().unwrap()).sum()
 }
 
+#[test]
 fn a_section_with_a_token_takes_seven_round_trips() {
     let (database, name) = (database_with_fences(), fresh("cost"));
     let mut conn = database.connect();

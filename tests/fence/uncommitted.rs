@@ -4,21 +4,13 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
 use test_server::Server;
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    tokens_go_up_in_sessions_without_autocommit,
-    tokens_go_up_on_a_server_without_autocommit,
-    a_token_is_committed_before_the_work_also_if_raw_sql_has_begun_a_transaction,
-    a_token_is_spent_if_raw_sql_rolls_back_in_the_work,
-    tokens_are_given_out_and_checked_whatever_the_session_is_set_to,
-    without_a_database_the_error_is_that_of_a_missing_table,
-];
-
 const BEGUN: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
 
+#[test]
 fn tokens_go_up_in_sessions_without_autocommit() {
     let (database, name) = (database_with_fences(), fresh("off"));
     let tokens = [(); 3].map(|()| {
@@ -29,26 +21,29 @@ fn tokens_go_up_in_sessions_without_autocommit() {
     assert_eq!(tokens, [1, 2, 3]);
 }
 
+#[test]
 fn tokens_go_up_on_a_server_without_autocommit() {
     let server = Server::start(server().product()).expect("a server");
-    let connect = || MysqlConnection::establish(server.url()).expect("a connection");
+    let connect = || DbConnection::establish(server.url()).expect("a connection");
     connect().batch_execute(UP).and_then(|()| connect().batch_execute("SET GLOBAL autocommit = 0")).unwrap();
     assert_eq!([(); 3].map(|()| token(&mut connect(), "global")), [1, 2, 3]);
 }
 
+#[test]
 fn a_token_is_committed_before_the_work_also_if_raw_sql_has_begun_a_transaction() {
     let database = database_with_fences();
     for begun in BEGUN {
         let (mut conn, name) = (database.connect(), fresh("begun"));
         conn.batch_execute(begun).unwrap();
         let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
-            let check = |conn: &mut MysqlConnection| fence::check(conn, &name, token);
+            let check = |conn: &mut DbConnection| fence::check(conn, &name, token);
             database.connect().transaction(check)
         });
         outcome.unwrap_or_else(|error| panic!("{begun}: {error}"));
     }
 }
 
+#[test]
 fn a_token_is_spent_if_raw_sql_rolls_back_in_the_work() {
     let database = database_with_fences();
     for begun in BEGUN {
@@ -62,6 +57,7 @@ fn a_token_is_spent_if_raw_sql_rolls_back_in_the_work() {
     }
 }
 
+#[test]
 fn tokens_are_given_out_and_checked_whatever_the_session_is_set_to() {
     let database = database_with_fences();
     let settings = [
@@ -93,8 +89,9 @@ fn tokens_are_given_out_and_checked_whatever_the_session_is_set_to() {
     conn.transaction(|conn| fence::check(conn, &name, fencing(1))).unwrap();
 }
 
+#[test]
 fn without_a_database_the_error_is_that_of_a_missing_table() {
-    let mut conn = MysqlConnection::establish(&server().url().replacen("/test", "", 1)).unwrap();
+    let mut conn = DbConnection::establish(&server().url().replacen("/test", "", 1)).unwrap();
     let outcome: Result<(), FenceError> =
         conn.with_fenced_lock(fresh("nowhere"), SOON, |_, _| unreachable!("no table"));
     assert!(matches!(outcome, Err(FenceError::NoTable { .. })), "{outcome:?}");

@@ -11,32 +11,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{Connection, MysqlConnection, connection::SimpleConnection, r2d2::PooledConnection};
+use diesel::{Connection, connection::SimpleConnection, r2d2::PooledConnection};
 use diesel_named_lock::{
     NamedLockError,
     leadership::{CampaignError, LeaderElection, Leadership},
 };
 
-use testkit::{round_trips::last_statement, world::*};
+use testkit::{backend::DbConnection, round_trips::last_statement, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    one_candidate_leads_and_the_others_learn_its_session,
-    a_leader_that_resigns_hands_over_to_the_candidate_that_waits,
-    a_leader_that_is_dropped_hands_over_also_by_a_panic,
-    a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns,
-    a_campaign_continues_while_there_is_no_connection,
-    a_candidate_whose_session_is_killed_while_it_waits_asks_again,
-    a_candidate_that_waits_is_never_silent_for_long,
-    a_campaign_that_can_not_be_won_ends_at_once,
-    a_campaign_ends_with_its_time,
-    a_session_with_a_shorter_wait_timeout_is_pinged_often_enough,
-    the_work_of_a_leader_is_run_and_its_value_returned,
-    a_leader_holds_a_connection_of_a_pool_and_gives_it_back,
-    a_leadership_can_be_asked_from_any_thread_and_shows_itself,
-];
-
+#[test]
 fn one_candidate_leads_and_the_others_learn_its_session() {
     let name = fresh("leads");
     let (one, other) = (candidate(&name), candidate(&name));
@@ -73,11 +58,13 @@ fn next_after(name: &str, leader: Leader, end: impl FnOnce(Leader)) {
     assert_free(name);
 }
 
+#[test]
 fn a_leader_that_resigns_hands_over_to_the_candidate_that_waits() {
     let name = fresh("resigns");
     next_after(&name, elected(&name), |leader| leader.resign().unwrap());
 }
 
+#[test]
 fn a_leader_that_is_dropped_hands_over_also_by_a_panic() {
     let name = fresh("dropped");
     next_after(&name, elected(&name), drop);
@@ -90,6 +77,7 @@ fn a_leader_that_is_dropped_hands_over_also_by_a_panic() {
     });
 }
 
+#[test]
 fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     let name = fresh("asked");
     let leader = elected(&name);
@@ -105,21 +93,24 @@ fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     assert_free(&name);
 }
 
+#[test]
 fn a_campaign_continues_while_there_is_no_connection() {
     let (name, attempts) = (fresh("no_connection"), Arc::new(AtomicU32::new(0)));
     let counted = attempts.clone();
     let election = with_connections(&name, move || match counted.fetch_add(1, Ordering::Relaxed) {
         // Nobody listens there.
-        0..3 => MysqlConnection::establish("mysql://nobody@127.0.0.1:1/nowhere"),
-        _ => MysqlConnection::establish(server().url()),
+        0..3 => DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")),
+        _ => DbConnection::establish(server().url()),
     });
     election.campaign(SOON).unwrap().resign().unwrap();
     assert_eq!(attempts.load(Ordering::Relaxed), 4);
-    let nowhere = with_connections(&name, || MysqlConnection::establish("mysql://nobody@127.0.0.1:1/nowhere"));
+    let nowhere =
+        with_connections(&name, || DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")));
     let refused = nowhere.campaign(Duration::from_millis(100)).unwrap_err();
     assert!(matches!(refused, CampaignError::NoConnection(_)), "{refused:?}");
 }
 
+#[test]
 fn a_candidate_whose_session_is_killed_while_it_waits_asks_again() {
     let (name, (tell, told)) = (fresh("killed_waiting"), mpsc::channel());
     let leader = elected(&name);
@@ -138,6 +129,7 @@ fn a_candidate_whose_session_is_killed_while_it_waits_asks_again() {
 }
 
 /// A firewall would forget its connection, and nobody would ever lead.
+#[test]
 fn a_candidate_that_waits_is_never_silent_for_long() {
     let name = fresh("patient");
     let leader = elected(&name);
@@ -154,23 +146,25 @@ fn a_candidate_that_waits_is_never_silent_for_long() {
     });
 }
 
+#[test]
 fn a_campaign_that_can_not_be_won_ends_at_once() {
     let (name, start) = (fresh("in_vain"), Instant::now());
     let unasked = with_connections(&name, || unreachable!("the limit is refused before any I/O"));
     let refused = unasked.idle_limit(Duration::ZERO).campaign(SOON).unwrap_err();
     assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");
     let in_transaction = with_connections(&name, || {
-        let mut conn = MysqlConnection::establish(server().url())?;
+        let mut conn = DbConnection::establish(server().url())?;
         begin(&mut conn).unwrap();
         Ok(conn)
     });
     let refused = in_transaction.campaign(SOON).unwrap_err();
     assert!(matches!(refused, CampaignError::Lock(NamedLockError::OpenTransaction { .. })), "{refused:?}");
-    assert!(LeaderElection::new("", || MysqlConnection::establish("")).is_err());
+    assert!(LeaderElection::new("", || DbConnection::establish("")).is_err());
     assert_soon_after(start);
     assert_free(&name);
 }
 
+#[test]
 fn a_campaign_ends_with_its_time() {
     let (name, timeout) = (fresh("in_time"), Duration::from_millis(300));
     let leader = elected(&name);
@@ -181,10 +175,11 @@ fn a_campaign_ends_with_its_time() {
     assert!(leader.is_leader());
 }
 
+#[test]
 fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
     let (name, wait_timeout) = (fresh("wait_timeout"), Duration::from_secs(9));
     let election = with_connections(&name, move || {
-        let mut conn = MysqlConnection::establish(server().url())?;
+        let mut conn = DbConnection::establish(server().url())?;
         conn.batch_execute(&format!("SET SESSION wait_timeout = {}", wait_timeout.as_secs())).unwrap();
         Ok(conn)
     });
@@ -193,6 +188,7 @@ fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
     leader.resign().unwrap();
 }
 
+#[test]
 fn the_work_of_a_leader_is_run_and_its_value_returned() {
     let name = fresh("work");
     let election = candidate(&name);
@@ -210,6 +206,7 @@ fn the_work_of_a_leader_is_run_and_its_value_returned() {
     assert_free(&name);
 }
 
+#[test]
 fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
     let (pool, name) = (pool_of_one(), fresh("pooled"));
     let of_pool = pool.clone();
@@ -220,6 +217,7 @@ fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
     assert_sound(&pool, &name);
 }
 
+#[test]
 fn a_leadership_can_be_asked_from_any_thread_and_shows_itself() {
     fn shared(_: &(impl Send + Sync + 'static)) {}
     let name = fresh("shared");

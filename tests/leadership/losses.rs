@@ -13,15 +13,7 @@ use testkit::{logged::logged, proxy::Proxy, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    a_leader_that_waits_is_woken_by_the_ping_that_fails,
-    a_leader_whose_session_is_killed_steps_down_and_another_leads,
-    a_leader_that_continues_after_a_loss_is_logged_with_the_time,
-    a_leader_on_a_network_that_goes_silent_steps_down_before_another_leads,
-    a_leader_that_resigns_on_a_network_that_goes_silent_does_not_wait_for_it,
-    a_leader_that_was_deposed_does_not_lead_again_when_the_network_speaks,
-];
-
+#[test]
 fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
     let name = fresh("killed");
     let leader = elected(&name);
@@ -37,6 +29,7 @@ fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
 }
 
 /// Long before it would have been silent for too long.
+#[test]
 fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
     let (name, limit) = (fresh("woken"), Duration::from_secs(24));
     let leader = candidate(&name).idle_limit(limit).campaign(SOON).unwrap();
@@ -46,6 +39,7 @@ fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
     assert!(start.elapsed() < limit * 3 / 4, "{:?}", start.elapsed());
 }
 
+#[test]
 fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
     let name = fresh("went_on");
     let leader = elected(&name);
@@ -58,6 +52,7 @@ fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
     assert_eq!((warning.level, &*warning.keys), (Level::Warn, &["lost_for".to_owned(), "connection".to_owned()][..]));
 }
 
+#[test]
 fn a_leader_on_a_network_that_goes_silent_steps_down_before_another_leads() {
     for _ in 0..3 {
         let (network, name) = (Proxy::to(server()), fresh("silent"));
@@ -78,6 +73,7 @@ fn a_leader_on_a_network_that_goes_silent_steps_down_before_another_leads() {
     }
 }
 
+#[test]
 fn a_leader_that_resigns_on_a_network_that_goes_silent_does_not_wait_for_it() {
     let (network, name) = (Proxy::to(server()), fresh("resigned_silent"));
     let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
@@ -89,6 +85,7 @@ fn a_leader_that_resigns_on_a_network_that_goes_silent_does_not_wait_for_it() {
     assert_free_soon(&name);
 }
 
+#[test]
 fn a_leader_that_was_deposed_does_not_lead_again_when_the_network_speaks() {
     let (network, name) = (Proxy::to(server()), fresh("resumed"));
     let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();

@@ -11,13 +11,11 @@ use testkit::{
 
 use crate::stage::*;
 
-testkit::trials![
-    a_leader_that_is_killed_is_followed_by_another_process,
-    a_leader_that_was_stopped_knows_at_once_that_it_leads_no_more,
-];
+const CHILD_TEST: [&str; 3] =
+    ["--exact", "processes::a_leader_that_is_killed_is_followed_by_another_process", "--nocapture"];
 
 /// In a child: prints its session, and when it leads. When told to continue, prints whether it still leads, and resigns.
-pub fn main(arguments: &[String]) {
+fn child_main(arguments: &[String]) {
     let [url, name, limit] = arguments else { panic!("three arguments: {arguments:?}") };
     let limit = Duration::from_secs(limit.parse().expect("a number"));
     let leader = telling(url, name, child::say).idle_limit(limit).campaign(SOON).expect("to lead");
@@ -30,7 +28,7 @@ pub fn main(arguments: &[String]) {
 
 /// With its session.
 fn start(name: &str, limit: Duration) -> (Child, u64) {
-    let mut candidate = Child::start(&[server().url(), name, &limit.as_secs().to_string()], &[]);
+    let mut candidate = Child::start(&[server().url(), name, &limit.as_secs().to_string()], &CHILD_TEST);
     let session = candidate.hear().parse().expect("a connection id");
     (candidate, session)
 }
@@ -41,7 +39,11 @@ fn resign(mut leader: Child) {
     assert!(leader.wait().success());
 }
 
+#[test]
 fn a_leader_that_is_killed_is_followed_by_another_process() {
+    if let Some(arguments) = child::arguments() {
+        return child_main(&arguments);
+    }
     let name = fresh("process_killed");
     let (mut leader, _) = start(&name, LIMIT);
     assert_eq!(leader.hear(), "leads");
@@ -56,6 +58,7 @@ fn a_leader_that_is_killed_is_followed_by_another_process() {
     assert_free(&name);
 }
 
+#[test]
 fn a_leader_that_was_stopped_knows_at_once_that_it_leads_no_more() {
     let name = fresh("process_stopped");
     let (mut stopped, _) = start(&name, SHORT_LIMIT);

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use diesel::{Connection, ConnectionError, MysqlConnection};
+use diesel::{Connection, ConnectionError};
 use diesel_named_lock::leadership::{LeaderElection, Leadership};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
-pub type Candidate = LeaderElection<MysqlConnection>;
-pub type Leader = Leadership<MysqlConnection>;
+pub type Candidate = LeaderElection<DbConnection>;
+pub type Leader = Leadership<DbConnection>;
 
 /// For a leader that is to lead on. On a busy machine, its pings, which come three times as often, may be seconds late.
 pub const LIMIT: Duration = Duration::from_secs(15);
@@ -22,12 +22,12 @@ pub fn candidate(name: &str) -> Candidate {
 
 pub fn candidate_at(url: &str, name: &str) -> Candidate {
     let url = url.to_owned();
-    with_connections(name, move || MysqlConnection::establish(&url))
+    with_connections(name, move || DbConnection::establish(&url))
 }
 
 pub fn with_connections(
     name: &str,
-    connect: impl Fn() -> Result<MysqlConnection, ConnectionError> + Send + Sync + 'static,
+    connect: impl Fn() -> Result<DbConnection, ConnectionError> + Send + Sync + 'static,
 ) -> Candidate {
     LeaderElection::new(name, connect).expect("a valid name").idle_limit(LIMIT)
 }
@@ -40,7 +40,7 @@ pub fn elected(name: &str) -> Leader {
 pub fn telling(url: &str, name: &str, tell: impl Fn(u64) + Send + Sync + 'static) -> Candidate {
     let url = url.to_owned();
     with_connections(name, move || {
-        let mut conn = MysqlConnection::establish(&url)?;
+        let mut conn = DbConnection::establish(&url)?;
         tell(id(&mut conn));
         Ok(conn)
     })

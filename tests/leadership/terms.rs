@@ -5,19 +5,14 @@ use std::sync::mpsc;
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::{database::database, world::*};
+use testkit::{backend::DbConnection, database::database, world::*};
 
 use crate::stage::*;
-
-testkit::trials![
-    terms_grow_and_that_of_a_deposed_leader_is_refused,
-    a_leader_without_the_table_has_no_term,
-    a_term_that_can_not_be_issued_is_asked_for_again,
-];
 
 /// The SQL that this crate ships, as somebody would copy it.
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 
+#[test]
 fn terms_grow_and_that_of_a_deposed_leader_is_refused() {
     let (database, name) = (database(), fresh("term"));
     let mut writer = database.connect();
@@ -36,6 +31,7 @@ fn terms_grow_and_that_of_a_deposed_leader_is_refused() {
     check(next.term().unwrap()).expect("it leads");
 }
 
+#[test]
 fn a_leader_without_the_table_has_no_term() {
     let (database, name) = (database(), fresh("no_term"));
     let leader = candidate_at(&database.url, &name).campaign(SOON).unwrap();
@@ -44,6 +40,7 @@ fn a_leader_without_the_table_has_no_term() {
 }
 
 /// A writer that has checked the last term holds the next one up.
+#[test]
 fn a_term_that_can_not_be_issued_is_asked_for_again() {
     let (database, name) = (database(), fresh("term_held_up"));
     let mut writer = database.connect();
@@ -56,7 +53,7 @@ fn a_term_that_can_not_be_issued_is_asked_for_again() {
     let impatient = {
         let url = database.url.clone();
         with_connections(&name, move || {
-            let mut conn = diesel::MysqlConnection::establish(&url)?;
+            let mut conn = DbConnection::establish(&url)?;
             conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").unwrap();
             tell.send(()).unwrap();
             Ok(conn)

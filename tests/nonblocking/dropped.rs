@@ -12,7 +12,10 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt, permits::Permits},
 };
-use testkit::world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, wait_until};
+use testkit::{
+    backend::Db,
+    world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, wait_until},
+};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -21,12 +24,12 @@ use crate::{
 };
 
 /// Only what the session's end can bring: the connection is refused by the next section.
-async fn assert_refused<C: NamedLockConnection>(conn: &mut C, name: &str) {
+async fn assert_refused<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let refused = conn.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
 }
 
-async fn drop_in_the_closure<C: NamedLockConnection>(conn: &mut C, name: &str) {
+async fn drop_in_the_closure<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let section = conn.with_named_lock(name, SOON, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
@@ -34,7 +37,7 @@ async fn drop_in_the_closure<C: NamedLockConnection>(conn: &mut C, name: &str) {
     drop_once(section, "the lock is held", || holder(name).is_some()).await;
 }
 
-async fn drop_in_line<C: NamedLockConnection>(conn: &mut C, name: &str) {
+async fn drop_in_line<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let id = id(conn).await;
     let section = conn.with_named_lock(name, LONG, async |_| Ok::<_, NamedLockError>(()));
     drop_once(section, "it is in line", || world::is_in_state(id, "User lock")).await;
@@ -142,7 +145,7 @@ async fn a_transaction_is_rolled_back() {
 const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
-async fn drop_while_rows_arrive<C: NamedLockConnection>(conn: &mut C, lock: &NamedLock) {
+async fn drop_while_rows_arrive<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
     let arrive = OnceLock::new();
     let section = lock.run(conn, async |conn: &mut C| {
         let rows = sql_query(MANY_ROWS).load_stream::<Number>(conn).await?;
@@ -225,7 +228,7 @@ fn the_end_of_the_runtime_frees_the_lock() {
     assert_free_soon(&name);
 }
 
-async fn drop_in_the_closure_of(mut conn: impl NamedLockConnection, name: String) {
+async fn drop_in_the_closure_of(mut conn: impl NamedLockConnection<Db>, name: String) {
     let section = conn.with_named_lock(&*name, SOON, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
@@ -247,7 +250,7 @@ fn without_a_runtime_the_lock_is_free_too() {
 
 /// As `timeout(statement)` in the closure: the connection would answer the next question with the last answer. The statement waits for
 /// the lock `gate` until it is dropped.
-async fn drop_a_statement(conn: &mut impl NamedLockConnection, statement: &str) {
+async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &str) {
     let (gate, id) = (fresh("gate"), id(conn).await);
     let elsewhere = hold_elsewhere(&gate);
     let statement = sql_query(statement.replace("gate", &gate));

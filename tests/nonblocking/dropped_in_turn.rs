@@ -10,7 +10,10 @@ use diesel_named_lock::{
         pool::{ConnectionPool, NamedLockPool},
     },
 };
-use testkit::world::{SOON, fresh, get_lock, release_lock};
+use testkit::{
+    backend::Db,
+    world::{SOON, fresh, get_lock, release_lock},
+};
 
 use crate::world::{begin, number};
 
@@ -30,14 +33,14 @@ async fn drop_at<T>(wait: u32, future: impl Future<Output = T>) -> Option<T> {
 
 type Outcome = Result<(), NamedLockError>;
 
-async fn work<C: NamedLockConnection>(conn: &mut C) -> Outcome {
+async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
     number(conn, "SELECT 1 AS number").await;
     // To be rolled back.
     Ok(begin(conn).await?)
 }
 
 /// Lets `section` be dropped at one await after the other.
-async fn drop_at_each<P: ConnectionPool>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
+async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
     /// An answer that is there already is not waited for, so that an await is not always the same one. On a busy machine, that is
     /// most of them.
@@ -68,13 +71,13 @@ async fn drop_at_each<P: ConnectionPool>(pool: &P, name: &str, section: impl Asy
 }
 
 /// The check-out is part of the section.
-async fn in_turn<P: ConnectionPool>(pool: P) {
+async fn in_turn<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_in_turn"), NamedLockPool::new(pool));
     let section = async |wait| drop_at(wait, locks.with_named_lock(&*name, SOON, async |conn| work(conn).await)).await;
     drop_at_each(locks.pool(), &name, section).await;
 }
 
-async fn by_a_guard_in_turn<P: ConnectionPool>(pool: P) {
+async fn by_a_guard_in_turn<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_guard_in_turn"), NamedLockPool::new(pool));
     let lock = NamedLock::new(&*name).unwrap();
     let section = async |wait| {

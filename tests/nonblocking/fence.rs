@@ -1,7 +1,7 @@
 //! Fencing tokens on async connections.
 
 use diesel::{connection::SimpleConnection as _, sql_query};
-use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
+use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{
@@ -10,6 +10,7 @@ use diesel_named_lock::{
     },
 };
 use testkit::{
+    backend::{AsyncDbConnection, Db},
     database::{Database, database},
     striking::Striking,
     world::{SOON, assert_free_soon, fresh},
@@ -29,7 +30,7 @@ fn database_with_fences() -> Database {
 }
 
 /// A section that does nothing but take a token.
-async fn token<C: NamedLockConnection>(conn: &mut C, name: &str) -> Result<FencingToken, FenceError> {
+async fn token<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<FencingToken, FenceError> {
     conn.with_named_lock(name, SOON, async |conn| fence::next_token(conn, name).await).await
 }
 
@@ -76,7 +77,7 @@ async fn tokens_go_up_in_sessions_without_autocommit() {
 async fn a_check_accepts_the_newest_token_only() {
     let (database, name) = (database_with_fences(), fresh("checked"));
     let mut conn = connect_to(&database.tcp_url()).await;
-    let check = async |conn: &mut AsyncMysqlConnection, token| {
+    let check = async |conn: &mut AsyncDbConnection, token| {
         conn.transaction(async |conn| fence::check(conn, &*name, token).await).await
     };
     let never = check(&mut conn, 1.into()).await;

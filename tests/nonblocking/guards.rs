@@ -8,14 +8,18 @@ use diesel_named_lock::{
     GuardError, NamedLockError,
     nonblocking::{NamedLock, NamedLockExt, OwnedConnection},
 };
-use testkit::world::{
-    SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server, wait_until,
+use testkit::{
+    backend::Db,
+    world::{
+        SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
+        wait_until,
+    },
 };
 use tokio::runtime::Runtime;
 
 use crate::world::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number};
 
-async fn is_held_until_released<C: OwnedConnection>(mut conn: C) -> C {
+async fn is_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
     let (name, id) = (fresh("guard"), id(&mut conn).await);
     let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert_eq!((guard.connection_id().get(), holder(&name)), (id, Some(id)));
@@ -35,7 +39,7 @@ async fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_ba
     drop(is_held_until_released(conn).await);
 }
 
-async fn frees_when_dropped(conn: impl OwnedConnection) {
+async fn frees_when_dropped(conn: impl OwnedConnection<Db>) {
     let name = fresh("dropped");
     let guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert!(holder(&name).is_some());
@@ -53,7 +57,7 @@ async fn a_guard_that_is_dropped_frees_its_lock_and_its_place_in_the_pool() {
     drop(is_held_until_released(deadpool.get().await.unwrap()).await);
 }
 
-async fn leaves_the_line_when_dropped(mut conn: impl OwnedConnection) {
+async fn leaves_the_line_when_dropped(mut conn: impl OwnedConnection<Db>) {
     let (name, id) = (fresh("in_line"), id(&mut conn).await);
     let elsewhere = hold_elsewhere(&name);
     let acquire = NamedLock::new(&*name).unwrap().timeout(LONG).acquire(conn);

@@ -4,7 +4,7 @@
 use std::{fmt, time::Duration};
 
 use diesel::{connection::SimpleConnection as _, result::Error, sql_query, sql_types::Text};
-use diesel_async::{AsyncMysqlConnection, RunQueryDsl, SimpleAsyncConnection};
+use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError, job,
     nonblocking::{
@@ -13,6 +13,7 @@ use diesel_named_lock::{
     },
 };
 use testkit::{
+    backend::{AsyncDbConnection, Db},
     database::{Database, database},
     striking::Striking,
     world::{assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
@@ -39,7 +40,7 @@ fn hourly(what: &str) -> SingletonJob {
 }
 
 /// Runs the job with work that does nothing but succeed.
-async fn run<C: NamedLockConnection>(job: &SingletonJob, conn: &mut C) -> Result<JobOutcome<()>, JobError> {
+async fn run<C: NamedLockConnection<Db>>(job: &SingletonJob, conn: &mut C) -> Result<JobOutcome<()>, JobError> {
     job.run(conn, async |_| Ok(())).await
 }
 
@@ -122,7 +123,7 @@ async fn an_error_comes_back_as_it_was_and_what_was_uncommitted_is_rolled_back()
     let (database, job) = (database_with_ledger(), hourly("error"));
     let mut conn = connect_to(&database.tcp_url()).await;
     conn.batch_execute("CREATE TABLE written (id INT)").await.unwrap();
-    let work = async |conn: &mut AsyncMysqlConnection, outcome| {
+    let work = async |conn: &mut AsyncDbConnection, outcome| {
         for statement in ["BEGIN", "INSERT INTO written VALUES (1)"] {
             conn.batch_execute(statement).await.unwrap();
         }
@@ -257,7 +258,7 @@ async fn dropped_in_the_work_a_run_is_abandoned_and_its_lock_free() {
     let (database, job) = (database_with_ledger(), hourly("dropped"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let begun = || matches!(job_state(&database, &job), Some(JobState::Running));
-    let work = async |_: &mut AsyncMysqlConnection| {
+    let work = async |_: &mut AsyncDbConnection| {
         tokio::time::sleep(LONG).await;
         Ok::<_, JobError>(())
     };
@@ -343,7 +344,7 @@ struct Counter {
 }
 
 /// By the server's own counters: statements executed and prepared.
-async fn round_trips(conn: &mut AsyncMysqlConnection) -> u64 {
+async fn round_trips(conn: &mut AsyncDbConnection) -> u64 {
     let query = sql_query("SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')");
     let rows: Vec<Counter> = query.load(conn).await.unwrap();
     rows.iter().map(|row| row.value.parse::<u64>().unwrap()).sum()

@@ -3,12 +3,12 @@
 use std::{sync::Mutex, time::Duration};
 
 use diesel::ConnectionResult;
-use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::leadership::{CampaignError, LeaderElection},
 };
 use testkit::{
+    backend::AsyncDbConnection,
     round_trips::last_statement,
     world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill},
 };
@@ -16,7 +16,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::world::{connect, id, until};
 
-fn candidate(name: &str) -> LeaderElection<AsyncMysqlConnection> {
+fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
     let connect = || async { ConnectionResult::Ok(connect().await) };
     LeaderElection::new(name, connect).unwrap()
 }
@@ -99,7 +99,7 @@ async fn a_leader_that_is_asked_to_steps_down_and_holds_the_lock_until_it_resign
 
 #[tokio::test]
 async fn an_invalid_idle_limit_is_refused_before_any_io() {
-    let connect = || async { unreachable!("it is refused before") as ConnectionResult<AsyncMysqlConnection> };
+    let connect = || async { unreachable!("it is refused before") as ConnectionResult<AsyncDbConnection> };
     let election = LeaderElection::new(fresh("limit"), connect).unwrap().idle_limit(Duration::ZERO);
     let refused = election.campaign(Duration::MAX).await.map(drop).unwrap_err();
     assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");

@@ -3,11 +3,12 @@
 use std::fs;
 
 use diesel::prelude::*;
-use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MigrationError, MigrationExt, database_lock};
 use tempfile::TempDir;
 use testkit::{
+    backend::AsyncDbConnection,
     database::{Database, database},
     world::{SOON, assert_free, assert_free_soon},
 };
@@ -26,7 +27,7 @@ fn migrations(all: &[(&str, &str)]) -> TempDir {
 async fn migrate(database: &Database, migrations: &TempDir) -> Result<usize, MigrationError> {
     let (url, source) = (database.tcp_url(), FileBasedMigrations::from_path(migrations.path()).unwrap());
     let migrated = spawn_blocking(move || {
-        let mut conn = AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(&url).expect("a connection");
+        let mut conn = AsyncConnectionWrapper::<AsyncDbConnection>::establish(&url).expect("a connection");
         Ok(conn.run_pending_migrations_locked(source, SOON)?.len())
     });
     migrated.await.expect("no panic")

@@ -1,19 +1,22 @@
 //! The pool mobc.
 
-use diesel_async::{AsyncMysqlConnection, pooled_connection::mobc};
+use diesel_async::pooled_connection::mobc;
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLockConnection, NamedLockExt},
 };
-use testkit::world::{SOON, assert_free, assert_free_soon, fresh, holder, is_alive, server, wait_until};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    world::{SOON, assert_free, assert_free_soon, fresh, holder, is_alive, server, wait_until},
+};
 
 use crate::world::{LONG, Manager, drop_once, id};
 
-fn mobc_of_one() -> mobc::Pool<AsyncMysqlConnection> {
+fn mobc_of_one() -> mobc::Pool<AsyncDbConnection> {
     mobc::Builder::new().max_open(1).get_timeout(Some(SOON)).build(Manager::new(server().tcp_url()))
 }
 
-async fn section<C: NamedLockConnection>(conn: &mut C, name: &str) -> Result<u64, NamedLockError> {
+async fn section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<u64, NamedLockError> {
     conn.with_named_lock(name, SOON, async |conn| Ok(id(conn).await)).await
 }
 

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use diesel::{connection::SimpleConnection as _, sql_query};
-use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+use diesel_async::RunQueryDsl;
 use diesel_named_lock::{
     LockName, NamedLockError, SessionInfo,
     nonblocking::{
@@ -12,6 +12,7 @@ use diesel_named_lock::{
     },
 };
 use testkit::{
+    backend::{AsyncDbConnection, Db},
     striking::Striking,
     world::{self, SOON, assert_free_soon, fresh, hold_elsewhere, is_mysql, server, wait_until_waiting},
 };
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// To the shared server, which lists its locks: MariaDB by its plugin.
-async fn operator() -> AsyncMysqlConnection {
+async fn operator() -> AsyncDbConnection {
     static PREPARED: OnceLock<()> = OnceLock::new();
     PREPARED.get_or_init(|| {
         if !is_mysql() {
@@ -39,7 +40,7 @@ fn lock_name(what: &str) -> LockName {
 }
 
 /// Also in generic code, and in a task of another thread.
-async fn see<C: NamedLockConnection>(conn: &mut C, name: &LockName) -> (bool, Option<SessionInfo>) {
+async fn see<C: NamedLockConnection<Db>>(conn: &mut C, name: &LockName) -> (bool, Option<SessionInfo>) {
     (is_free(conn, name).await.unwrap(), holder(conn, name).await.unwrap())
 }
 

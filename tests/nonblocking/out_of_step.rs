@@ -13,7 +13,10 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLockConnection, NamedLockExt, pool::ConnectionPool, pool::NamedLockPool},
 };
-use testkit::world::{SOON, assert_free_soon, fresh, server};
+use testkit::{
+    backend::Db,
+    world::{SOON, assert_free_soon, fresh, server},
+};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
@@ -25,7 +28,7 @@ use crate::{
 const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
-async fn leave_rows_unread(conn: &mut impl NamedLockConnection, name: &str) {
+async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) {
     let section = conn.with_named_lock(name, SOON, async |conn| {
         drop(sql_query(MANY_ROWS).load_stream::<Number>(conn).await?);
         Ok::<_, NamedLockError>(())
@@ -47,7 +50,7 @@ async fn rows_that_the_closure_leaves_unread_keep_the_lock_no_longer_than_the_se
 }
 
 /// The next task does not wait for a statement that may take long.
-async fn is_killed_at_a_dropped_statement<P: ConnectionPool>(pool: P) {
+async fn is_killed_at_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks, mut other) = (fresh("stuck"), NamedLockPool::new(pool), connect().await);
     let table = table(&mut other).await;
     other.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await.unwrap();

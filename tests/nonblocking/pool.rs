@@ -18,7 +18,10 @@ use diesel_named_lock::{
         pool::{ConnectionPool, HandedOffEvent, HandleLockEvent, NamedLockPool, TimedOutEvent},
     },
 };
-use testkit::world::{SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state};
+use testkit::{
+    backend::Db,
+    world::{SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state},
+};
 use tokio::{
     sync::{Mutex, oneshot},
     task::JoinSet,
@@ -45,7 +48,7 @@ impl HandleLockEvent for Seen {
     }
 }
 
-fn watched<P: ConnectionPool>(pool: P) -> (NamedLockPool<P>, Arc<Seen>) {
+fn watched<P: ConnectionPool<Db>>(pool: P) -> (NamedLockPool<P, Db>, Arc<Seen>) {
     let seen = Arc::new(Seen::default());
     let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(LONG);
     (builder.event_handler(Box::new(seen.clone())).build(), seen)
@@ -68,7 +71,7 @@ on_either_pool! {
     a_turn_that_comes_too_late_is_no_lack_of_connections => comes_too_late(2);
 }
 
-async fn are_alone<P: ConnectionPool>(pool: P) {
+async fn are_alone<P: ConnectionPool<Db>>(pool: P) {
     let (name, (locks, seen)) = (fresh("alone"), watched(pool));
     let inside = Arc::new(Mutex::new(()));
     let mut tasks = JoinSet::new();
@@ -91,7 +94,7 @@ async fn are_alone<P: ConnectionPool>(pool: P) {
     assert_free(&name);
 }
 
-async fn hold<P: ConnectionPool>(locks: NamedLockPool<P>, name: String) {
+async fn hold<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) {
     let section = locks.with_named_lock(&*name, SOON, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
@@ -99,11 +102,11 @@ async fn hold<P: ConnectionPool>(locks: NamedLockPool<P>, name: String) {
     section.await.unwrap();
 }
 
-async fn pass<P: ConnectionPool>(locks: NamedLockPool<P>, name: String) {
+async fn pass<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) {
     locks.with_named_lock(&*name, LONG, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
 }
 
-async fn needs_no_connection<P: ConnectionPool>(pool: P) {
+async fn needs_no_connection<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("queue"), NamedLockPool::new(pool));
     let lock_name = LockName::new(&name).unwrap();
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
@@ -118,7 +121,7 @@ async fn needs_no_connection<P: ConnectionPool>(pool: P) {
     assert_free_soon(&name);
 }
 
-async fn leaves_the_line<P: ConnectionPool>(pool: P) {
+async fn leaves_the_line<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("leaves"), NamedLockPool::new(pool));
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
     until("the lock to be held", || holder(&name).is_some()).await;
@@ -131,7 +134,7 @@ async fn leaves_the_line<P: ConnectionPool>(pool: P) {
     assert_free_soon(&name);
 }
 
-async fn is_followed<P: ConnectionPool>(pool: P) {
+async fn is_followed<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("followed"), NamedLockPool::new(pool));
     for _ in 0..5 {
         let holds = tokio::spawn(hold(locks.clone(), name.clone()));
@@ -143,7 +146,7 @@ async fn is_followed<P: ConnectionPool>(pool: P) {
     }
 }
 
-async fn is_killed<P: ConnectionPool>(pool: P) {
+async fn is_killed<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("killed"), NamedLockPool::new(pool));
     let sleeps = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
@@ -161,7 +164,7 @@ async fn is_killed<P: ConnectionPool>(pool: P) {
     pass(locks, name).await;
 }
 
-async fn strands_nobody<P: ConnectionPool>(pool: P) {
+async fn strands_nobody<P: ConnectionPool<Db>>(pool: P) {
     let (name, (locks, _)) = (fresh("called"), watched(pool));
     let mut tasks = JoinSet::new();
     for index in 0..300_u64 {
@@ -183,7 +186,7 @@ async fn strands_nobody<P: ConnectionPool>(pool: P) {
     pass(locks, name).await;
 }
 
-async fn times_out<P: ConnectionPool>(pool: P) {
+async fn times_out<P: ConnectionPool<Db>>(pool: P) {
     let (name, (locks, seen)) = (fresh("timeout"), watched(pool));
     let (held, holding) = oneshot::channel();
     let holds = tokio::spawn({
@@ -211,7 +214,7 @@ async fn times_out<P: ConnectionPool>(pool: P) {
     holds.abort();
 }
 
-async fn tries<P: ConnectionPool>(pool: P) {
+async fn tries<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("tries"), NamedLockPool::new(pool));
     let elsewhere = hold_elsewhere(&name);
     let tried = locks.try_with_named_lock(&*name, async |_| Ok::<_, NamedLockError>(())).await;
@@ -222,7 +225,7 @@ async fn tries<P: ConnectionPool>(pool: P) {
     assert_eq!(tried.unwrap(), Some(7));
 }
 
-async fn runs_all<P: ConnectionPool>(pool: P) {
+async fn runs_all<P: ConnectionPool<Db>>(pool: P) {
     let (names, locks) = ([fresh("b"), fresh("a")], NamedLockPool::new(pool));
     let all = NamedLock::all_of(names.clone()).unwrap();
     let both = locks.run(&all, async |conn| {
@@ -241,7 +244,7 @@ async fn runs_all<P: ConnectionPool>(pool: P) {
     names.iter().for_each(|name| assert_free(name));
 }
 
-async fn begins_and_panics<P: ConnectionPool>(pool: P) {
+async fn begins_and_panics<P: ConnectionPool<Db>>(pool: P) {
     let (name, table, locks) = (fresh("raw_panic"), fresh("raw_panic"), NamedLockPool::new(pool));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let panics = tokio::spawn({
@@ -264,7 +267,7 @@ async fn begins_and_panics<P: ConnectionPool>(pool: P) {
     assert_eq!(testkit::world::number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
-async fn survives_a_panic<P: ConnectionPool>(pool: P) {
+async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("panic"), NamedLockPool::new(pool));
     let panics = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
@@ -275,7 +278,7 @@ async fn survives_a_panic<P: ConnectionPool>(pool: P) {
     pass(locks, name).await;
 }
 
-async fn guards_hand_on<P: ConnectionPool>(pool: P) {
+async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
     let (name, (locks, seen)) = (fresh("guard"), watched(pool));
     let lock = NamedLock::new(&*name).unwrap();
     let mut guard = locks.acquire(&lock).await.unwrap();
@@ -296,7 +299,7 @@ async fn guards_hand_on<P: ConnectionPool>(pool: P) {
     pass(locks, name).await;
 }
 
-async fn is_exhausted<P: ConnectionPool>(pool: P) {
+async fn is_exhausted<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("exhausted"), NamedLockPool::new(pool));
     let taken = locks.pool().get().await.unwrap();
     let refused = locks.with_named_lock(&*name, Duration::from_millis(50), async |_| Ok::<_, NamedLockError>(())).await;
@@ -305,7 +308,7 @@ async fn is_exhausted<P: ConnectionPool>(pool: P) {
     pass(locks, name).await;
 }
 
-async fn comes_too_late<P: ConnectionPool>(pool: P) {
+async fn comes_too_late<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("too_late"), NamedLockPool::builder(pool).max_hand_offs(0).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     let timeout = Duration::from_millis(50);

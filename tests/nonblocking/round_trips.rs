@@ -1,12 +1,15 @@
 //! Round trips, counted by the server itself. No timing.
 
 use diesel::{QueryableByName, sql_query, sql_types::Text};
-use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+use diesel_async::RunQueryDsl;
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt, pool::NamedLockPool},
 };
-use testkit::world::{SOON, fresh, hold_elsewhere};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    world::{SOON, fresh, hold_elsewhere},
+};
 use tokio::join;
 
 use crate::world::{LONG, bb8_of, connect, until};
@@ -21,7 +24,7 @@ struct Counter {
 /// one more; and sessions killed.
 type Asked = [i64; 4];
 
-async fn asked<C: NamedLockConnection>(conn: &mut C) -> Asked {
+async fn asked<C: NamedLockConnection<Db>>(conn: &mut C) -> Asked {
     let mut asked = [0; 4];
     for (name, count) in ["Questions", "Com_stmt_prepare", "Com_stmt_close", "Com_kill"].into_iter().zip(&mut asked) {
         let query = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'"));
@@ -36,7 +39,7 @@ fn besides_counting([first, second, third]: [Asked; 3]) -> Asked {
 }
 
 /// How much `work` adds, on a connection that it has been on before.
-async fn asked_by(work: impl AsyncFn(AsyncMysqlConnection) -> AsyncMysqlConnection) -> Asked {
+async fn asked_by(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Asked {
     let mut conn = work(connect().await).await;
     let counting = [asked(&mut conn).await, asked(&mut conn).await];
     let mut conn = work(conn).await;
@@ -45,7 +48,7 @@ async fn asked_by(work: impl AsyncFn(AsyncMysqlConnection) -> AsyncMysqlConnecti
 
 #[tokio::test]
 async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
-    let section = async |mut conn: AsyncMysqlConnection| {
+    let section = async |mut conn: AsyncDbConnection| {
         conn.with_named_lock(fresh("cost"), SOON, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
         conn
     };
@@ -54,7 +57,7 @@ async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
 
 #[tokio::test]
 async fn a_section_with_a_transaction_is_four_round_trips() {
-    let section = async |mut conn: AsyncMysqlConnection| {
+    let section = async |mut conn: AsyncDbConnection| {
         let ran = conn.with_named_lock_transaction(fresh("cost"), SOON, async |_| Ok::<_, NamedLockError>(()));
         ran.await.unwrap();
         conn
@@ -67,7 +70,7 @@ async fn trying_in_vain_is_one_round_trip_and_trying_with_success_is_two() {
     let (busy, free) = (fresh("cost_busy"), fresh("cost_free"));
     let _elsewhere = hold_elsewhere(&busy);
     for (name, ran, round_trips) in [(&busy, None, 1), (&free, Some(()), 2)] {
-        let try_it = async |mut conn: AsyncMysqlConnection| {
+        let try_it = async |mut conn: AsyncDbConnection| {
             let tried = conn.try_with_named_lock(&**name, async |_| Ok::<_, NamedLockError>(())).await;
             assert_eq!(tried.unwrap(), ran);
             conn
@@ -79,7 +82,7 @@ async fn trying_in_vain_is_one_round_trip_and_trying_with_success_is_two() {
 #[tokio::test]
 async fn a_guard_is_two_round_trips() {
     let lock = NamedLock::new(fresh("cost_guard")).unwrap();
-    let guard = async |conn: AsyncMysqlConnection| lock.acquire(conn).await.unwrap().release().await.unwrap();
+    let guard = async |conn: AsyncDbConnection| lock.acquire(conn).await.unwrap().release().await.unwrap();
     assert_eq!(asked_by(guard).await, [2, 0, 0, 0]);
 }
 
@@ -87,7 +90,7 @@ async fn a_guard_is_two_round_trips() {
 async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
     for (count, round_trips) in [(2, 2), (10, 2), (11, 4), (100, 20)] {
         let lock = NamedLock::all_of((0..count).map(|_| fresh("many"))).unwrap().timeout(SOON + SOON / 3);
-        let section = async |mut conn: AsyncMysqlConnection| {
+        let section = async |mut conn: AsyncDbConnection| {
             lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
             conn
         };

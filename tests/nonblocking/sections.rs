@@ -15,7 +15,10 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt},
 };
-use testkit::world::{SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill};
+use testkit::{
+    backend::Db,
+    world::{SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill},
+};
 
 use crate::world::{bb8_of, begin, connect, deadpool_of, id, number, until};
 
@@ -52,7 +55,7 @@ async fn sections_run_in_spawned_tasks_on_connections_of_either_pool() {
     assert_free(&name);
 }
 
-async fn in_generic_code<C: NamedLockConnection>(conn: &mut C, name: &str) -> QueryResult<i64> {
+async fn in_generic_code<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> QueryResult<i64> {
     conn.with_named_lock(name, SOON, async |conn| {
         conn.transaction(async |conn| Ok(number(conn, "SELECT 7 AS number").await)).await
     })

@@ -10,11 +10,12 @@ use std::{
     thread,
 };
 
-use diesel_async::{AsyncConnection, AsyncMysqlConnection, TransactionManager};
+use diesel_async::{AsyncConnection, TransactionManager};
+use testkit::backend::AsyncDbConnection;
 use url::Url;
 
-pub async fn connect_to(url: &str) -> AsyncMysqlConnection {
-    AsyncMysqlConnection::establish(&for_the_driver(url)).await.expect("an async connection")
+pub async fn connect_to(url: &str) -> AsyncDbConnection {
+    AsyncDbConnection::establish(&for_the_driver(url)).await.expect("an async connection")
 }
 
 /// A proxy's URL has parameters for the C libraries, and would be by-passed for a socket of the server.
@@ -23,8 +24,8 @@ pub fn for_the_driver(url: &str) -> String {
 }
 
 /// What a pool asks of a connection that comes back.
-pub fn is_marked(conn: &mut AsyncMysqlConnection) -> bool {
-    <AsyncMysqlConnection as AsyncConnection>::TransactionManager::is_broken_transaction_manager(conn)
+pub fn is_marked(conn: &mut AsyncDbConnection) -> bool {
+    <AsyncDbConnection as AsyncConnection>::TransactionManager::is_broken_transaction_manager(conn)
 }
 
 /// Locked for reading while a future is [`polled`].
@@ -50,7 +51,7 @@ pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
 
 /// Connects through a proxy that forwards what a poll has sent when that poll is over. So a future that is [`polled`] waits for each answer,
 /// even if its thread loses the processor right after a question.
-pub async fn connect_slowly_to(url: &str) -> AsyncMysqlConnection {
+pub async fn connect_slowly_to(url: &str) -> AsyncDbConnection {
     let mut url = Url::parse(url).expect("a URL");
     let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
     let proxy = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");

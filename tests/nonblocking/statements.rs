@@ -6,7 +6,10 @@ use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt},
 };
-use testkit::world::{SOON, assert_free_soon, fresh};
+use testkit::{
+    backend::Db,
+    world::{SOON, assert_free_soon, fresh},
+};
 
 use crate::{
     storm::{
@@ -32,7 +35,7 @@ impl Statement {
         [Self::Select, Self::Sleep, Self::Transaction, Self::Rows][fastrand::usize(..4)]
     }
 
-    async fn run<C: NamedLockConnection>(self, conn: &mut C, table: &str) -> QueryResult<()> {
+    async fn run<C: NamedLockConnection<Db>>(self, conn: &mut C, table: &str) -> QueryResult<()> {
         match self {
             Self::Select => assert_answers(conn).await,
             Self::Sleep => drop(sql_query("SELECT SLEEP(0.002)").execute(conn).await?),
@@ -47,7 +50,7 @@ impl Statement {
 }
 
 /// What the closure asks this crate afterwards: the truth, or nothing.
-async fn go_on<C: NamedLockConnection>(conn: &mut C, lock: &NamedLock) {
+async fn go_on<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
     match fastrand::u8(..3) {
         0 => {}
         1 => {
@@ -62,7 +65,7 @@ async fn go_on<C: NamedLockConnection>(conn: &mut C, lock: &NamedLock) {
     }
 }
 
-async fn answers<C: NamedLockConnection>(conn: &mut C) -> Result<(), NamedLockError> {
+async fn answers<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
     assert_answers(conn).await;
     Ok(())
 }

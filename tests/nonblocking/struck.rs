@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use diesel_async::{AsyncMysqlConnection, SimpleAsyncConnection};
+use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::{NamedLock, NamedLockExt},
 };
 use testkit::{
+    backend::AsyncDbConnection,
     striking::Striking,
     world::{SOON, assert_free, fresh, holder, is_alive, server},
 };
@@ -30,7 +31,7 @@ struct Struck {
 }
 
 impl Struck {
-    async fn new(times: u32) -> (Self, AsyncMysqlConnection) {
+    async fn new(times: u32) -> (Self, AsyncDbConnection) {
         let proxy = Striking::to(server().tcp_url());
         let mut conn = connect_to(proxy.url()).await;
         let (session, wait_timeout) = (id(&mut conn).await, wait_timeout(&mut conn).await);
@@ -56,7 +57,7 @@ impl Struck {
     }
 
     /// It was struck, nothing is held, and the session is as it was.
-    async fn assert_unharmed(&self, place: &str, conn: &mut AsyncMysqlConnection) {
+    async fn assert_unharmed(&self, place: &str, conn: &mut AsyncDbConnection) {
         assert_eq!(self.proxy.struck(), self.times, "{place}");
         assert_free(&self.name);
         let now = (id(conn).await, wait_timeout(conn).await);
@@ -64,7 +65,7 @@ impl Struck {
     }
 }
 
-async fn wait_timeout(conn: &mut AsyncMysqlConnection) -> i64 {
+async fn wait_timeout(conn: &mut AsyncDbConnection) -> i64 {
     number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number").await
 }
 
@@ -92,7 +93,7 @@ async fn a_section_with_an_idle_limit_is_ok_however_often_its_timeouts_are_struc
             if !before.is_empty() {
                 struck.strike(before).unwrap();
             }
-            let work = async |_: &mut AsyncMysqlConnection| {
+            let work = async |_: &mut AsyncDbConnection| {
                 if !within.is_empty() {
                     struck.strike(within).unwrap();
                 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use diesel_async::{AsyncConnection, AsyncMysqlConnection};
+use diesel_async::AsyncConnection;
 use diesel_named_lock::{
     KeepAliveError, NamedLockError,
     nonblocking::{NamedLock, NamedLockGuard, pool::NamedLockPool},
 };
 use testkit::{
+    backend::AsyncDbConnection,
     proxy::Proxy,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, kill, server, wait_until},
 };
@@ -17,7 +18,7 @@ use crate::world::{LONG, bb8_of, connect};
 
 const OFTEN: Duration = Duration::from_millis(50);
 
-async fn acquire(name: &str, idle_limit: Duration) -> NamedLockGuard<AsyncMysqlConnection> {
+async fn acquire(name: &str, idle_limit: Duration) -> NamedLockGuard<AsyncDbConnection> {
     NamedLock::new(name).unwrap().idle_limit(idle_limit).acquire(connect().await).await.unwrap()
 }
 
@@ -49,7 +50,7 @@ async fn a_network_that_goes_silent_is_noticed_when_the_server_may_have_given_th
     let (name, proxy) = (fresh("silent"), Proxy::to(server()));
     // Otherwise the client goes to the server's Unix socket, past the proxy.
     let url = format!("{}?prefer_socket=false", proxy.url());
-    let conn = AsyncMysqlConnection::establish(&url).await.unwrap();
+    let conn = AsyncDbConnection::establish(&url).await.unwrap();
     let lock = NamedLock::new(&*name).unwrap().idle_limit(Duration::from_secs(5));
     let watched = lock.acquire(conn).await.unwrap().keep_alive(OFTEN).await.unwrap();
     proxy.silence();

@@ -4,29 +4,32 @@ use std::time::Duration;
 
 use diesel::{QueryResult, QueryableByName, sql_query, sql_types::BigInt};
 use diesel_async::{
-    AsyncConnection, AsyncMysqlConnection, RunQueryDsl, TransactionManager,
+    AsyncConnection, RunQueryDsl, TransactionManager,
     pooled_connection::{AsyncDieselConnectionManager, bb8, deadpool},
 };
 use diesel_named_lock::nonblocking::NamedLockConnection;
-use testkit::world::{PATIENCE, fresh, server};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    world::{PATIENCE, fresh, server},
+};
 use tokio::time::{sleep, timeout};
 
-pub type Manager = AsyncDieselConnectionManager<AsyncMysqlConnection>;
+pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 
 /// For what is expected to be dropped, or to take its time.
 pub const LONG: Duration = Duration::from_secs(60);
 
-pub async fn connect() -> AsyncMysqlConnection {
-    AsyncMysqlConnection::establish(server().tcp_url()).await.expect("an async connection to the test server")
+pub async fn connect() -> AsyncDbConnection {
+    AsyncDbConnection::establish(server().tcp_url()).await.expect("an async connection to the test server")
 }
 
 /// A pool of one: whatever a test leaves on its connection, the next checkout meets.
-pub async fn bb8_of(size: u32) -> bb8::Pool<AsyncMysqlConnection> {
+pub async fn bb8_of(size: u32) -> bb8::Pool<AsyncDbConnection> {
     let builder = bb8::Pool::builder().max_size(size).connection_timeout(PATIENCE);
     builder.build(Manager::new(server().tcp_url())).await.expect("a pool of bb8")
 }
 
-pub fn deadpool_of(size: usize) -> deadpool::Pool<AsyncMysqlConnection> {
+pub fn deadpool_of(size: usize) -> deadpool::Pool<AsyncDbConnection> {
     deadpool::Pool::builder(Manager::new(server().tcp_url())).max_size(size).build().expect("a pool of deadpool")
 }
 
@@ -37,11 +40,11 @@ pub struct Number {
 }
 
 /// The one number that a query `SELECT … AS number` answers.
-pub async fn number<C: NamedLockConnection>(conn: &mut C, query: &str) -> i64 {
+pub async fn number<C: NamedLockConnection<Db>>(conn: &mut C, query: &str) -> i64 {
     sql_query(query).get_result::<Number>(conn).await.unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
-pub async fn id<C: NamedLockConnection>(conn: &mut C) -> u64 {
+pub async fn id<C: NamedLockConnection<Db>>(conn: &mut C) -> u64 {
     number(conn, "SELECT CONNECTION_ID() AS number").await as u64
 }
 
@@ -59,12 +62,12 @@ pub async fn drop_once<F: Future>(future: F, what: &str, condition: impl Fn() ->
 }
 
 /// Begins a transaction, or a savepoint inside one, and leaves it open.
-pub async fn begin<C: NamedLockConnection>(conn: &mut C) -> QueryResult<()> {
+pub async fn begin<C: NamedLockConnection<Db>>(conn: &mut C) -> QueryResult<()> {
     C::TransactionManager::begin_transaction(conn).await
 }
 
 /// A new table with one column, `n`. It is gone with the server.
-pub async fn table<C: NamedLockConnection>(conn: &mut C) -> String {
+pub async fn table<C: NamedLockConnection<Db>>(conn: &mut C) -> String {
     let table = format!("test.{}", fresh("table"));
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).await.expect("CREATE TABLE");
     table

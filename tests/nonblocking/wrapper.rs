@@ -3,9 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use diesel::{Connection, QueryResult, RunQueryDsl, connection::SimpleConnection, result::Error, sql_query};
-use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use testkit::{
+    backend::AsyncDbConnection,
     striking::Striking,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, id, kill, number, server},
 };
@@ -13,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use crate::stage::for_the_driver;
 
-type Wrapper = AsyncConnectionWrapper<AsyncMysqlConnection>;
+type Wrapper = AsyncConnectionWrapper<AsyncDbConnection>;
 
 fn connect() -> Wrapper {
     Wrapper::establish(server().tcp_url()).expect("a wrapped connection")

@@ -9,6 +9,7 @@ use diesel_named_lock::{
 
 use test_server::Server;
 use testkit::{
+    backend::DbConnection,
     clusters::{
         assert_both_grant, connect_to, galera,
         group::{Mode, start_group},
@@ -40,7 +41,7 @@ fn a_promotion_frees_no_lock_and_a_section_on_a_demoted_primary_that_lives_on_en
     // Through the application's own function, a candidate connects to wherever it leads at that moment.
     let election = |server: &Server| {
         let url = server.url().to_owned();
-        LeaderElection::new("demoted:leader", move || MysqlConnection::establish(&url)).unwrap()
+        LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap()
     };
     let leader = election(&primary).campaign(SOON).unwrap();
     let name = fresh("demoted");

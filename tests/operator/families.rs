@@ -2,7 +2,6 @@
 
 use std::thread::{self, JoinHandle};
 
-use diesel::MysqlConnection;
 use diesel_named_lock::{
     NamedLock, NamedLockError, NamedLockGuard, SessionInfo,
     operator::{FamilyHolder, FamilyKind, GroupedLocks, LockFamily, break_lock, named_locks},
@@ -10,11 +9,11 @@ use diesel_named_lock::{
 };
 use test_server::Server;
 
-use testkit::{clusters::connect_to, world::*};
+use testkit::{backend::DbConnection, clusters::connect_to, world::*};
 
 use crate::stage::*;
 
-type Guard = NamedLockGuard<MysqlConnection>;
+type Guard = NamedLockGuard<DbConnection>;
 
 fn hold(server: &Server, lock: NamedLock) -> (u64, Guard) {
     let guard = lock.acquire(connect_to(server)).unwrap_or_else(|failed| panic!("{}", failed.error));
@@ -28,18 +27,18 @@ fn wait_for_lock(server: &Server, lock: &NamedLock) -> (u64, JoinHandle<Result<(
     (id, thread::spawn(move || lock.run(&mut conn, |_| Ok(()))))
 }
 
-fn grouped(conn: &mut MysqlConnection) -> GroupedLocks {
+fn grouped(conn: &mut DbConnection) -> GroupedLocks {
     named_locks(conn).unwrap().grouped()
 }
 
 /// What is listed of this family.
-fn family(conn: &mut MysqlConnection, name: &str) -> Option<LockFamily> {
+fn family(conn: &mut DbConnection, name: &str) -> Option<LockFamily> {
     grouped(conn).families.into_iter().find(|family| family.name.as_str().eq_ignore_ascii_case(name))
 }
 
 /// Awaits that this is listed of the family.
 #[track_caller]
-fn wait_for_family(conn: &mut MysqlConnection, name: &str, shows: impl Fn(&LockFamily) -> bool) -> LockFamily {
+fn wait_for_family(conn: &mut DbConnection, name: &str, shows: impl Fn(&LockFamily) -> bool) -> LockFamily {
     let mut last = None;
     wait_until(&format!("{name} to be listed so"), || {
         last = family(conn, name);

@@ -1,12 +1,13 @@
 //! Nodes of Galera clusters.
 
-use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     LockName, NamedLockError, NamedLockExt,
     operator::{Severity, Topic, break_lock, server_report},
 };
 
 use testkit::{
+    backend::DbConnection,
     clusters::{connect_to, galera::Cluster},
     world::*,
 };
@@ -47,7 +48,7 @@ fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     let cluster = Cluster::start();
     let (mut operator, connect) = (connect_to(&cluster.nodes[0]), || connect_to(&cluster.nodes[0]));
     operator.batch_execute("CREATE TABLE test.written (name VARCHAR(64) PRIMARY KEY)").unwrap();
-    let write = |conn: &mut MysqlConnection, name| {
+    let write = |conn: &mut DbConnection, name| {
         conn.batch_execute(&format!("INSERT INTO test.written VALUES ('{name}')")).expect("a row")
     };
     let (mut idle, idle_name) = (connect(), LockName::new("idle").unwrap());

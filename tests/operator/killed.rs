@@ -9,13 +9,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     LockName,
     operator::{OperatorError, named_locks, server_report},
 };
 
 use testkit::{
+    backend::DbConnection,
     clusters::{connect_to, start},
     world::*,
 };
@@ -27,9 +28,9 @@ const LONG_ENOUGH: Duration = Duration::from_secs(3);
 
 /// Asks while another session strikes, as often as it can. `ask` returns whether it was answered.
 fn under_a_rain_of_kill_query(
-    conn: &mut MysqlConnection,
-    mut killer: MysqlConnection,
-    mut ask: impl FnMut(&mut MysqlConnection) -> bool,
+    conn: &mut DbConnection,
+    mut killer: DbConnection,
+    mut ask: impl FnMut(&mut DbConnection) -> bool,
 ) {
     let (over, own) = (AtomicBool::new(false), id(conn));
     let (start, mut answered) = (Instant::now(), false);
@@ -66,7 +67,7 @@ fn a_performance_schema_that_kill_query_strikes_is_not_reported_as_switched_off(
 }
 
 #[track_caller]
-fn assert_lists_under_kill_query(mut conn: MysqlConnection, killer: MysqlConnection, name: &LockName, holder: u64) {
+fn assert_lists_under_kill_query(mut conn: DbConnection, killer: DbConnection, name: &LockName, holder: u64) {
     under_a_rain_of_kill_query(&mut conn, killer, |conn| match named_locks(conn) {
         Ok(seen) => {
             let lock = state(&seen, name).expect("the lock is listed");

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     LockName,
     operator::{LockState, named_locks},
 };
 
-use testkit::{clusters::connect_to, world::*};
+use testkit::{backend::DbConnection, clusters::connect_to, world::*};
 
 use crate::stage::*;
 
@@ -98,7 +98,7 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     get_lock(&mut holding, name.as_str(), 0);
 
     let mut conn = connect_to(server);
-    let mut waiting: Vec<MysqlConnection> = (0..4).map(|_| connect_to(server)).collect();
+    let mut waiting: Vec<DbConnection> = (0..4).map(|_| connect_to(server)).collect();
     let mut expected = Vec::new();
     let mut threads = Vec::new();
     // One of them is inside a transaction, not the first.

@@ -7,11 +7,11 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use diesel::{MysqlConnection, prelude::*};
+use diesel::prelude::*;
 use tempfile::TempDir;
 use url::Url;
 
-use testkit::{clusters::low_port, world::*};
+use testkit::{backend::DbConnection, clusters::low_port, world::*};
 
 /// A proxy before a server, gone with this process however that ends.
 pub struct Proxy {
@@ -38,17 +38,17 @@ impl Proxy {
             .spawn()
             .expect("a shell");
         let proxy = Self { port, process, _folder: folder };
-        wait_until(&format!("{program} to lead to the server"), || MysqlConnection::establish(&proxy.url()).is_ok());
+        wait_until(&format!("{program} to lead to the server"), || DbConnection::establish(&proxy.url()).is_ok());
         proxy
     }
 
     /// Not encrypted, so that the proxy reads along.
     pub fn url(&self) -> String {
-        format!("mysql://root@127.0.0.1:{}/test?ssl_mode=disabled", self.port)
+        test_server::with_scheme(&format!("root@127.0.0.1:{}/test?ssl_mode=disabled", self.port))
     }
 
-    pub fn connect(&self) -> MysqlConnection {
-        MysqlConnection::establish(&self.url()).expect("a connection through the proxy")
+    pub fn connect(&self) -> DbConnection {
+        DbConnection::establish(&self.url()).expect("a connection through the proxy")
     }
 }
 

@@ -16,6 +16,7 @@ use diesel_named_lock::{
 };
 use test_server::Server;
 use testkit::{
+    backend::DbConnection,
     clusters::{connect_to, replicas::primary_and_replicas},
     world::*,
 };
@@ -29,7 +30,7 @@ const COM_STMT_PREPARE: u8 = 0x16;
 const OK: u8 = 0x00;
 
 /// Connects through such a proxy, which ends with its client. `route` says whether a statement goes to the second session.
-fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> MysqlConnection {
+fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> DbConnection {
     let [first, second] =
         servers.map(|server| url::Url::parse(server.tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0]);
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
@@ -56,7 +57,8 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
     });
     // What is encrypted can't be handed out.
     let mut conn =
-        MysqlConnection::establish(&format!("mysql://root@127.0.0.1:{port}/test?ssl_mode=disabled")).unwrap();
+        DbConnection::establish(&test_server::with_scheme(&format!("root@127.0.0.1:{port}/test?ssl_mode=disabled")))
+            .unwrap();
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     conn
 }

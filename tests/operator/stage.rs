@@ -5,7 +5,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
+use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
     LockName, NamedLockError, NamedLockExt,
     operator::{LockState, NamedLocks, named_locks},
@@ -13,10 +13,10 @@ use diesel_named_lock::{
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use test_server::Server;
 
-use testkit::{clusters::start, world::*};
+use testkit::{backend::DbConnection, clusters::start, world::*};
 
 /// A connection to the shared server, which lists its locks: MariaDB by its plugin.
-pub fn operator() -> MysqlConnection {
+pub fn operator() -> DbConnection {
     static PREPARED: OnceLock<()> = OnceLock::new();
     PREPARED.get_or_init(|| {
         assert!(server().pid().is_some(), "unset DATABASE_URL: these tests make accounts and install a plugin");
@@ -38,7 +38,7 @@ pub fn with_performance_schema() -> &'static Server {
 }
 
 /// A connection of a new account of the shared server, whose name and rights are these.
-pub fn connect_as(account: &str, rights: &[&str]) -> MysqlConnection {
+pub fn connect_as(account: &str, rights: &[&str]) -> DbConnection {
     let quoted = format!("'{}'@'localhost'", account.replace('\'', "''"));
     let mut root = operator();
     root.batch_execute(&format!("CREATE USER {quoted}; GRANT SELECT ON test.* TO {quoted}")).expect("a new account");
@@ -48,9 +48,9 @@ pub fn connect_as(account: &str, rights: &[&str]) -> MysqlConnection {
     reconnect_as(account)
 }
 
-pub fn reconnect_as(account: &str) -> MysqlConnection {
+pub fn reconnect_as(account: &str) -> DbConnection {
     let encoded = utf8_percent_encode(account, NON_ALPHANUMERIC).to_string();
-    MysqlConnection::establish(&server().url().replacen("root", &encoded, 1)).expect("a connection of a new account")
+    DbConnection::establish(&server().url().replacen("root", &encoded, 1)).expect("a connection of a new account")
 }
 
 /// A name in a scope of its own, and the scope.
@@ -67,7 +67,7 @@ pub fn state(seen: &NamedLocks, name: &LockName) -> Option<LockState> {
 
 /// Awaits that the list shows this of the lock.
 #[track_caller]
-pub fn wait_for_state(conn: &mut MysqlConnection, name: &LockName, what: &str, shows: impl Fn(&LockState) -> bool) {
+pub fn wait_for_state(conn: &mut DbConnection, name: &LockName, what: &str, shows: impl Fn(&LockState) -> bool) {
     let mut last = None;
     wait_until(what, || {
         last = state(&named_locks(conn).unwrap(), name);
@@ -79,11 +79,7 @@ pub fn wait_for_state(conn: &mut MysqlConnection, name: &LockName, what: &str, s
 pub type Order = Arc<Mutex<Vec<u64>>>;
 
 /// A thread whose section waits for the lock.
-pub fn wait_elsewhere(
-    mut conn: MysqlConnection,
-    name: &LockName,
-    ran: &Order,
-) -> JoinHandle<Result<(), NamedLockError>> {
+pub fn wait_elsewhere(mut conn: DbConnection, name: &LockName, ran: &Order) -> JoinHandle<Result<(), NamedLockError>> {
     let (name, ran, own) = (name.clone(), Arc::clone(ran), id(&mut conn));
     std::thread::spawn(move || {
         conn.with_named_lock(&name, PATIENCE, |_| {

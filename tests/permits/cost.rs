@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use diesel::MysqlConnection;
 use diesel_named_lock::{NamedLock, permits::SharedLock};
 
 use testkit::{
+    backend::DbConnection,
     round_trips::{asked_by, last_statement},
     world::*,
 };
@@ -13,7 +13,7 @@ use testkit::{
 use crate::stage::*;
 
 /// Of a section, once what it needs is prepared.
-fn round_trips(conn: &mut MysqlConnection, lock: &NamedLock) -> (i64, i64) {
+fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
     lock.run(conn, |_| Outcome::Ok(())).unwrap();
     asked_by(conn, |conn| lock.run(conn, |_| Outcome::Ok(())).unwrap())
 }

@@ -7,10 +7,9 @@ use std::{
     time::Duration,
 };
 
-use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::stage::*;
 
@@ -113,7 +112,7 @@ fn a_permit_has_the_options_of_every_lock() {
         limited.run(&mut conn, |conn| Ok(number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number")));
     assert_eq!(timeout.unwrap(), Some(7));
     assert_ne!(number(&mut conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number"), Some(7));
-    let inner = |conn: &mut MysqlConnection| permit.clone().reentrant().run(conn, |_| Outcome::Ok(()));
+    let inner = |conn: &mut DbConnection| permit.clone().reentrant().run(conn, |_| Outcome::Ok(()));
     let outcome: Outcome<_> = permit.run(&mut conn, |conn| {
         inner(conn)?;
         Ok(holder(&slot(&name, 1)).is_some())

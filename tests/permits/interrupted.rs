@@ -3,7 +3,7 @@
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 use crate::stage::*;
 
@@ -32,7 +32,7 @@ fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {
 
 fn strike_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&Outcome<()>) -> bool) {
     let proxy = Striking::to(server().tcp_url());
-    let mut conn = MysqlConnection::establish(proxy.url()).expect("a connection through the proxy");
+    let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let own = id(&mut conn);
     for sql in statements {
         for times in [1, 2, 5, 9] {

@@ -11,7 +11,7 @@ use diesel::{
     sql_types::{BigInt, Unsigned},
 };
 use diesel_async::{
-    AsyncConnection, AsyncMysqlConnection,
+    AsyncConnection,
     pooled_connection::{AsyncDieselConnectionManager, bb8},
 };
 use diesel_named_lock::nonblocking::{
@@ -25,7 +25,7 @@ use tokio::{
     time::sleep,
 };
 
-use testkit::world::*;
+use testkit::{backend::AsyncDbConnection, world::*};
 
 use crate::stage::*;
 
@@ -33,11 +33,11 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
-async fn connect() -> AsyncMysqlConnection {
-    AsyncMysqlConnection::establish(server().tcp_url()).await.expect("an async connection")
+async fn connect() -> AsyncDbConnection {
+    AsyncDbConnection::establish(server().tcp_url()).await.expect("an async connection")
 }
 
-async fn id(conn: &mut AsyncMysqlConnection) -> u64 {
+async fn id(conn: &mut AsyncDbConnection) -> u64 {
     let id = diesel::select(sql::<Unsigned<BigInt>>("CONNECTION_ID()"));
     diesel_async::RunQueryDsl::get_result(id, conn).await.expect("a connection id")
 }
@@ -62,7 +62,7 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
             RUNNING.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         }
-        let pool = bb8::Pool::<AsyncMysqlConnection>::builder().max_size(6).connection_timeout(SOON);
+        let pool = bb8::Pool::<AsyncDbConnection>::builder().max_size(6).connection_timeout(SOON);
         let locks =
             NamedLockPool::new(pool.build(AsyncDieselConnectionManager::new(server().tcp_url())).await.unwrap());
         let mut tasks = JoinSet::new();

@@ -6,10 +6,9 @@ use std::{
     time::Duration,
 };
 
-use diesel::MysqlConnection;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::Permits};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 pub type Outcome<T> = Result<T, NamedLockError>;
 
@@ -53,7 +52,7 @@ pub fn hold(lock: NamedLock) -> Holding {
 
 type Ending = (Sender<()>, JoinHandle<Outcome<()>>);
 
-fn begin_to_hold(lock: NamedLock, mut conn: MysqlConnection) -> (std::sync::mpsc::Receiver<()>, Ending) {
+fn begin_to_hold(lock: NamedLock, mut conn: DbConnection) -> (std::sync::mpsc::Receiver<()>, Ending) {
     let ((held, holding), (end, ended)) = (channel(), channel::<()>());
     let thread = thread::spawn(move || {
         lock.run(&mut conn, |_| {
@@ -68,11 +67,11 @@ fn begin_to_hold(lock: NamedLock, mut conn: MysqlConnection) -> (std::sync::mpsc
 /// A section that waits.
 pub struct Waiting {
     pub id: u64,
-    thread: JoinHandle<(Outcome<()>, MysqlConnection)>,
+    thread: JoinHandle<(Outcome<()>, DbConnection)>,
 }
 
 impl Waiting {
-    pub fn outcome(self) -> (Outcome<()>, MysqlConnection) {
+    pub fn outcome(self) -> (Outcome<()>, DbConnection) {
         self.thread.join().unwrap()
     }
 

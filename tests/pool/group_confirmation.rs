@@ -12,7 +12,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::SimpleConnection,
     prelude::*,
     r2d2::{HandleEvent, ManageConnection, Pool, R2D2Connection, event},
@@ -23,7 +22,7 @@ use diesel_named_lock::{
 };
 use test_server::{Product, Server};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::line::*;
 
@@ -238,18 +237,18 @@ struct InTurn {
 }
 
 impl ManageConnection for InTurn {
-    type Connection = MysqlConnection;
+    type Connection = DbConnection;
     type Error = diesel::ConnectionError;
 
-    fn connect(&self) -> Result<MysqlConnection, Self::Error> {
-        MysqlConnection::establish(&self.urls[self.next.fetch_add(1, SeqCst) as usize % 2])
+    fn connect(&self) -> Result<DbConnection, Self::Error> {
+        DbConnection::establish(&self.urls[self.next.fetch_add(1, SeqCst) as usize % 2])
     }
 
-    fn is_valid(&self, _: &mut MysqlConnection) -> Result<(), Self::Error> {
+    fn is_valid(&self, _: &mut DbConnection) -> Result<(), Self::Error> {
         Ok(())
     }
 
-    fn has_broken(&self, conn: &mut MysqlConnection) -> bool {
+    fn has_broken(&self, conn: &mut DbConnection) -> bool {
         conn.is_broken()
     }
 }
@@ -283,9 +282,9 @@ fn leave_the_first_server_on_top(locks: &NamedLockPool<InTurn>) -> u64 {
 }
 
 /// Has the session of that id hold the lock on a server on which it is still to come.
-fn hold_by_session(server: &Server, session: u64, name: &str) -> MysqlConnection {
+fn hold_by_session(server: &Server, session: u64, name: &str) -> DbConnection {
     for _ in 0..20_000 {
-        let mut conn = MysqlConnection::establish(server.url()).unwrap();
+        let mut conn = DbConnection::establish(server.url()).unwrap();
         if id(&mut conn) == session {
             assert_eq!(get_lock(&mut conn, name, 0), Some(1));
             return conn;

@@ -11,14 +11,14 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection, QueryableByName, RunQueryDsl,
+    QueryableByName, RunQueryDsl,
     r2d2::{ManageConnection, Pool, PooledConnection, R2D2Connection},
     sql_query,
     sql_types::Text,
 };
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, pool::NamedLockPool};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 pub type Locks = NamedLockPool<Manager>;
 pub type Conn = PooledConnection<Manager>;
@@ -172,7 +172,7 @@ pub fn behind_a_quick_section<M, T: Send>(
     last: impl FnOnce(&mut diesel::r2d2::PooledConnection<M>, &Ahead) -> T + Send,
 ) -> (Outcome<()>, thread::Result<Outcome<T>>)
 where
-    M: ManageConnection<Connection = MysqlConnection> + Send + Sync,
+    M: ManageConnection<Connection = DbConnection> + Send + Sync,
     M::Connection: R2D2Connection,
 {
     let ahead = Ahead { returned: AtomicBool::new(false) };

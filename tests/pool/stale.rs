@@ -3,14 +3,14 @@
 use std::{thread, time::Instant};
 
 use diesel::{
-    MysqlConnection, RunQueryDsl,
+    RunQueryDsl,
     connection::SimpleConnection,
     r2d2::{CustomizeConnection, Pool},
     sql_query,
 };
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::line::*;
 
@@ -120,8 +120,8 @@ fn a_session_that_is_killed_while_it_waits_is_replaced() {
 #[derive(Debug)]
 struct UsesDatabase(String);
 
-impl CustomizeConnection<MysqlConnection, diesel::r2d2::Error> for UsesDatabase {
-    fn on_acquire(&self, conn: &mut MysqlConnection) -> Result<(), diesel::r2d2::Error> {
+impl CustomizeConnection<DbConnection, diesel::r2d2::Error> for UsesDatabase {
+    fn on_acquire(&self, conn: &mut DbConnection) -> Result<(), diesel::r2d2::Error> {
         conn.batch_execute(&format!("USE {}", self.0)).map_err(diesel::r2d2::Error::QueryError)
     }
 }

@@ -7,13 +7,13 @@ use std::{
 
 use diesel::{
     connection::{InstrumentationEvent, LoadConnection, SimpleConnection, TransactionManager},
-    mysql::Mysql,
     prelude::*,
 };
 use diesel_named_lock::quorum::QuorumError;
 use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
+    backend::Db,
     clusters::{kill_9, stop},
     world::{begin, fresh, number, release_lock, wait_until},
 };
@@ -46,7 +46,7 @@ fn set_read_only(server: &Server, value: &str) {
     connect_to(server).batch_execute(&format!("SET GLOBAL read_only = {value}")).unwrap();
 }
 
-fn port<C: LoadConnection<Backend = Mysql>>(conn: &mut C) -> Option<i64> {
+fn port<C: LoadConnection<Backend = Db>>(conn: &mut C) -> Option<i64> {
     number(conn, "SELECT @@port AS number")
 }
 

@@ -18,7 +18,7 @@ use crate::stage::*;
 type Outcome<T = ()> = Result<T, QuorumError>;
 
 /// Nothing listens there.
-const REFUSING: &str = "mysql://root@127.0.0.1:1/test";
+const REFUSING: &str = "root@127.0.0.1:1/test";
 
 /// So long a time for an answer that the clock tells whether a node was waited for: a section over healthy nodes takes less, also on a busy
 /// machine.
@@ -27,7 +27,7 @@ const NOTICEABLE: Duration = Duration::from_secs(12);
 #[test]
 fn one_node_that_refuses_connections_is_done_without() {
     let [a, b, _] = urls(servers());
-    let quorum = nodes([a, b, REFUSING]).answer_within(NOTICEABLE).build().unwrap();
+    let quorum = nodes([a, b, &test_server::with_scheme(REFUSING)]).answer_within(NOTICEABLE).build().unwrap();
     let name = fresh("refusing");
     let guard = quorum.acquire(&lock(&name)).unwrap();
     assert_eq!(guard.nodes(), ["a", "b"]);
@@ -43,7 +43,10 @@ fn one_node_that_refuses_connections_is_done_without() {
 #[test]
 fn two_nodes_that_refuse_connections_are_no_majority_and_the_third_is_not_asked_for_the_lock() {
     let [a, ..] = urls(servers());
-    let quorum = nodes([a, REFUSING, REFUSING]).answer_within(Duration::from_secs(2)).build().unwrap();
+    let quorum = nodes([a, &test_server::with_scheme(REFUSING), &test_server::with_scheme(REFUSING)])
+        .answer_within(Duration::from_secs(2))
+        .build()
+        .unwrap();
     let name = fresh("alone");
     // Also after attempts that did not ask them any more. On a busy machine, one of them may first be told as silent.
     wait_until("both to be told as failed", || {
@@ -157,7 +160,8 @@ fn a_pool_that_leads_to_another_server_than_before_is_left_out() {
     assert_eq!(guard.nodes(), ["a", "c"]);
     guard.release().unwrap();
 
-    let all_moved = nodes([a, proxy.url(), REFUSING]).answer_within(ANSWER_WITHIN).build().unwrap();
+    let all_moved =
+        nodes([a, proxy.url(), &test_server::with_scheme(REFUSING)]).answer_within(ANSWER_WITHIN).build().unwrap();
     all_moved.run(&lock(&name), |_| Outcome::Ok(())).expect("for a quorum of its own, it has always been there");
     proxy.lead_to(&servers()[1]);
     proxy.close();

@@ -11,10 +11,12 @@ use testkit::world::Manager;
 
 use crate::stage::pool_to;
 
-const NOWHERE: &str = "mysql://root@127.0.0.1:1/test";
+const NOWHERE: &str = "root@127.0.0.1:1/test";
 
 fn of(names: &[&str]) -> QuorumBuilder<Manager> {
-    names.iter().fold(Quorum::builder(), |builder, name| builder.node(*name, pool_to(NOWHERE)))
+    names
+        .iter()
+        .fold(Quorum::builder(), |builder, name| builder.node(*name, pool_to(&test_server::with_scheme(NOWHERE))))
 }
 
 #[track_caller]

@@ -8,7 +8,6 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{SimpleConnection, TransactionManager},
     prelude::*,
     r2d2::Pool,
@@ -18,7 +17,10 @@ use diesel_named_lock::{
     NamedLockError,
     quorum::{NodeState, QuorumError},
 };
-use testkit::world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, release_lock, wait_until};
+use testkit::{
+    backend::DbConnection,
+    world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, release_lock, wait_until},
+};
 
 use crate::stage::*;
 
@@ -284,7 +286,7 @@ fn a_transaction_that_a_later_closure_ends_is_not_left_open() {
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     guard.with_conn(begin).unwrap().unwrap();
     let home = guard.with_conn(|conn| {
-        <MysqlConnection as Connection>::TransactionManager::commit_transaction(&mut **conn).unwrap();
+        <DbConnection as Connection>::TransactionManager::commit_transaction(&mut **conn).unwrap();
         id(conn)
     });
     kill_session(&servers()[0], home.unwrap());

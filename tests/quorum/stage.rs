@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use diesel::{MysqlConnection, connection::SimpleConnection, r2d2::Pool};
+use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
     NamedLock,
     quorum::{NodeState, Quorum, QuorumBuilder, QuorumError},
@@ -11,6 +11,7 @@ use test_server::Server;
 
 pub use testkit::clusters::{connect_to, kill_9, process_list, signal, wait_until_waiting_on};
 use testkit::{
+    backend::DbConnection,
     clusters::{side_by_side, start},
     world::{Manager, PATIENCE, SOON, fresh, get_lock, number, release_lock, wait_until},
 };
@@ -72,7 +73,7 @@ pub fn unheld_lock() -> NamedLock {
 }
 
 /// A session that holds the lock on the first node, where sections wait for it. They find the other nodes free.
-pub fn hold_the_first(servers: &[Server; 3], name: &str) -> MysqlConnection {
+pub fn hold_the_first(servers: &[Server; 3], name: &str) -> DbConnection {
     let mut conn = connect_to(&servers[0]);
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} is free at first");
     conn

@@ -9,6 +9,8 @@ use diesel::{
 };
 use diesel_async::{AsyncConnection, TransactionManager};
 
+use crate::statement::backend::NamedLockBackend;
+
 /// A connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
 ///
 /// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that accept any of them:
@@ -22,22 +24,37 @@ use diesel_async::{AsyncConnection, TransactionManager};
 ///     conn.with_named_lock("shop:stock", Duration::from_secs(5), async |conn| Ok(())).await
 /// }
 /// ```
+///
+/// It implies the backend `Mysql`, so such a function can send its own queries. For `AsyncMariadbConnection`, write `NamedLockConnection<Mariadb>`,
+/// and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no connection of `diesel-async` to MySQL or MariaDB",
-    label = "named locks need one",
-    note = "of a pooled connection, pass `&mut conn`, not the pool: `pool.get().await?`",
-    note = "Diesel's blocking connections have `diesel_named_lock::NamedLockExt`"
+    message = "`{Self}` is not a connection of `diesel-async` with the backend `{DB}`",
+    note = "pass a connection from `pool.get().await?`, not the pool itself",
+    note = "for a blocking connection, use `diesel_named_lock::NamedLockExt`"
 )]
-pub trait NamedLockConnection: AsyncConnection<Backend = Mysql> {}
+pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: AsyncConnection<Backend = DB> {}
 
-impl<C: AsyncConnection<Backend = Mysql>> NamedLockConnection for C {}
+impl<C: AnyConnection> NamedLockConnection<C::Backend> for C {}
+
+/// A [`NamedLockConnection`] of any supported backend: `Mysql`, or with the feature `mariadb` also `Mariadb`.
+///
+/// The functions of this crate take it. There is nothing to implement.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a connection of `diesel-async` that supports named locks",
+    note = "pass a connection from `pool.get().await?`, not the pool itself",
+    note = "for a blocking connection, use `diesel_named_lock::NamedLockExt`",
+    note = "for `AsyncMariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
+)]
+pub trait AnyConnection: AsyncConnection<Backend: NamedLockBackend> {}
+
+impl<C: AsyncConnection<Backend: NamedLockBackend>> AnyConnection for C {}
 
 /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
 ///
 /// # Errors
 ///
 /// `BrokenTransactionManager` if Diesel no longer knows.
-pub(crate) fn depth<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u32> {
+pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     if was_cancelled(conn) {
         return Err(Error::BrokenTransactionManager);
     }
@@ -46,13 +63,13 @@ pub(crate) fn depth<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u32> {
 }
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
-pub(crate) fn is_in_test_transaction<C: NamedLockConnection>(conn: &mut C) -> bool {
+pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
     // Diesel calls a connection with an open transaction "not broken" only in this case.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
 /// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its answer. In debug builds, Diesel's next one would panic.
-fn was_cancelled<C: NamedLockConnection>(conn: &mut C) -> bool {
+fn was_cancelled<C: AnyConnection>(conn: &mut C) -> bool {
     // Without an open transaction or an error, Diesel calls a connection broken only for this.
     let status = mem::take(status(conn));
     let was_cancelled = C::TransactionManager::is_broken_transaction_manager(conn);
@@ -60,25 +77,25 @@ fn was_cancelled<C: NamedLockConnection>(conn: &mut C) -> bool {
     was_cancelled
 }
 
-fn depth_with_test<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u32> {
+fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     Ok(status(conn).transaction_depth()?.map_or(0, Into::into))
 }
 
 /// Makes Diesel believe that no transaction is open.
-pub(crate) fn set_no_transaction<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *status(conn) = TransactionManagerStatus::default();
 }
 
 /// Makes a pool close this connection, and this crate refuse it. No I/O, and no statement can undo it.
-pub(crate) fn mark_broken<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     status(conn).set_in_error();
 }
 
 /// Removes the application's hooks from the connection, because one of them panics.
-pub(crate) fn silence<C: NamedLockConnection>(conn: &mut C) {
+pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }
 
-fn status<C: NamedLockConnection>(conn: &mut C) -> &mut TransactionManagerStatus {
+fn status<C: AnyConnection>(conn: &mut C) -> &mut TransactionManagerStatus {
     C::TransactionManager::transaction_manager_status_mut(conn)
 }

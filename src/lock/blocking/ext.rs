@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use diesel::mysql::Mysql;
+
 use super::keep_alive;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::{AnyConnection, NamedLockConnection},
     },
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
     name::LockName,
     section::ask::holds_lock,
+    statement::backend::NamedLockBackend,
 };
 
 /// Sections on every Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
@@ -35,7 +38,7 @@ use crate::{
 ///     Ok(())
 /// }
 /// ```
-pub trait NamedLockExt: NamedLockConnection {
+pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
     /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero asks once. `name` is a
@@ -225,4 +228,4 @@ pub trait NamedLockExt: NamedLockConnection {
     }
 }
 
-impl<C: NamedLockConnection> NamedLockExt for C {}
+impl<C: AnyConnection> NamedLockExt<C::Backend> for C {}

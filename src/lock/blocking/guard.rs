@@ -15,7 +15,7 @@ use super::{
 #[cfg(feature = "quorum")]
 use crate::statement::session::Timeouts;
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     error::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},
@@ -46,7 +46,7 @@ use crate::{
 /// * A panic of the application's own hook (Diesel's `Instrumentation`) during the release leaves `drop` as a panic. Before that, the
 ///   lock is released or its session killed.
 #[must_use = "the lock is released when the guard is dropped"]
-pub struct NamedLockGuard<C: NamedLockConnection> {
+pub struct NamedLockGuard<C: AnyConnection> {
     /// `None` once it is released.
     held_lock: Option<HeldLock<Owned<C>>>,
 }
@@ -76,7 +76,7 @@ impl NamedLock {
     ///
     /// Returns [`GuardError`], which has the connection and any [`NamedLockError`] for which
     /// [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
-    pub fn acquire<C: NamedLockConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
+    pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         self.acquire_unexplained(conn).map_err(|GuardError { mut conn, error }| {
             let error = section::with_holder(error, &mut conn);
             GuardError { conn, error }
@@ -84,10 +84,7 @@ impl NamedLock {
     }
 
     /// The same, but a timeout does not say who holds the lock.
-    pub(crate) fn acquire_unexplained<C: NamedLockConnection>(
-        &self,
-        conn: C,
-    ) -> Result<NamedLockGuard<C>, GuardError<C>> {
+    pub(crate) fn acquire_unexplained<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         let request = match self.request() {
             Ok(request) => request,
             Err(error) => return Err(GuardError { conn, error }),
@@ -99,7 +96,7 @@ impl NamedLock {
     }
 }
 
-impl<C: NamedLockConnection> NamedLockGuard<C> {
+impl<C: AnyConnection> NamedLockGuard<C> {
     /// Rolls back what is open, releases the lock, waits for the server's confirmation, and returns the connection.
     ///
     /// # Errors
@@ -232,7 +229,7 @@ impl<C: NamedLockConnection> NamedLockGuard<C> {
 
 const NOT_RELEASED: &str = "a guard holds its lock until it is released";
 
-impl<C: NamedLockConnection> Deref for NamedLockGuard<C> {
+impl<C: AnyConnection> Deref for NamedLockGuard<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
@@ -240,13 +237,13 @@ impl<C: NamedLockConnection> Deref for NamedLockGuard<C> {
     }
 }
 
-impl<C: NamedLockConnection> DerefMut for NamedLockGuard<C> {
+impl<C: AnyConnection> DerefMut for NamedLockGuard<C> {
     fn deref_mut(&mut self) -> &mut C {
         self.held_lock_mut().conn()
     }
 }
 
-impl<C: NamedLockConnection> Drop for NamedLockGuard<C> {
+impl<C: AnyConnection> Drop for NamedLockGuard<C> {
     fn drop(&mut self) {
         let Some(held_lock) = self.held_lock.take() else { return };
         // During a panic, `begun` releases when it is dropped, and never panics again.
@@ -256,7 +253,7 @@ impl<C: NamedLockConnection> Drop for NamedLockGuard<C> {
     }
 }
 
-impl<C: NamedLockConnection> fmt::Debug for NamedLockGuard<C> {
+impl<C: AnyConnection> fmt::Debug for NamedLockGuard<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (names, connection_id) = (self.names(), self.connection_id());
         f.debug_struct("NamedLockGuard")

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, NamedLockConnection},
+        status::{self, AnyConnection},
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::Watch,
@@ -76,7 +76,7 @@ pub(crate) fn keep_alive<G>(
     still_holds: fn(&mut G) -> Result<bool, NamedLockError>,
 ) -> Result<WatchedGuard<G>, KeepAliveError<G>>
 where
-    G: DerefMut<Target: NamedLockConnection + Sized> + Send + 'static,
+    G: DerefMut<Target: AnyConnection + Sized> + Send + 'static,
 {
     if interval.is_zero() {
         return Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest: None });
@@ -240,7 +240,7 @@ impl<G> fmt::Debug for WatchedGuard<G> {
 /// Lends the connection to a thread that pings it while `compute` runs on this thread.
 pub(crate) fn keep_alive_while<C, T>(conn: &mut C, interval: Duration, compute: impl FnOnce(&Watch) -> T) -> T
 where
-    C: NamedLockConnection + Send,
+    C: AnyConnection + Send,
 {
     let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
     thread::scope(|scope| {

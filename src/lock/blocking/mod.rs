@@ -9,7 +9,7 @@ pub(crate) mod transaction;
 use self::transaction::transaction;
 use super::NamedLock;
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     error::NamedLockError,
     section::outcome::{Section, if_free},
 };
@@ -56,7 +56,7 @@ impl NamedLock {
     /// any [`NamedLockError`], converted by `E::from`. Its documentation says for which variants the closure has run.
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<NamedLockError>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
@@ -84,7 +84,7 @@ impl NamedLock {
     /// Returns the errors of [`run`](Self::run), except [`NamedLockError::Timeout`].
     pub fn try_run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<Option<T>, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<NamedLockError>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
@@ -131,7 +131,7 @@ impl NamedLock {
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         E: From<NamedLockError> + From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
@@ -159,7 +159,7 @@ impl NamedLock {
     /// Returns an error only if the closure has not run. [`Section::error`] has what went wrong later.
     pub fn section<C, T, F>(&self, conn: &mut C, work: F) -> Result<Section<T>, NamedLockError>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         F: FnOnce(&mut C) -> T,
     {
         match section::begin(conn, self.locks().clone(), self.request()?) {

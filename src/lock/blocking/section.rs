@@ -15,7 +15,7 @@ use crate::statement::session::Timeouts;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, NamedLockConnection},
+        status::{self, AnyConnection},
     },
     error::NamedLockError,
     name::{LockName, names::Names},
@@ -39,9 +39,9 @@ pub(crate) struct HeldLock<P: Connection> {
 }
 
 /// The access to the connection: `&mut C`, or [`Owned`](crate::lock::owned::Owned).
-pub(crate) trait Connection: DerefMut<Target: NamedLockConnection + Sized> {}
+pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> {}
 
-impl<P: DerefMut<Target: NamedLockConnection + Sized>> Connection for P {}
+impl<P: DerefMut<Target: AnyConnection + Sized>> Connection for P {}
 
 type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
 
@@ -200,7 +200,7 @@ impl<P: Connection> HeldLock<P> {
 }
 
 /// Releases locks that were kept for a section that did not come. Returns whether they were held until then.
-pub(crate) fn release_kept<C: NamedLockConnection>(conn: &mut C, hold: Hold) -> bool {
+pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, hold: Hold) -> bool {
     let mut guarded = guard(conn, hold);
     let (conn, hold) = &mut *guarded;
     let released = ready(hold.release::<Blocking, C>(conn));
@@ -211,7 +211,7 @@ pub(crate) fn release_kept<C: NamedLockConnection>(conn: &mut C, hold: Hold) -> 
 
 /// Cleans up during a panic. Nothing may panic here again, not even a hook of the application. Returns whether the locks were held until
 /// the release.
-fn release_unwinding<C: NamedLockConnection>(conn: &mut C, mut hold: Hold) -> bool {
+fn release_unwinding<C: AnyConnection>(conn: &mut C, mut hold: Hold) -> bool {
     let release = || {
         let released = ready(hold.release::<Blocking, C>(conn));
         if let Err(error) = &released {
@@ -238,7 +238,7 @@ pub(crate) fn was_held(lost: Option<&NamedLockError>) -> bool {
 }
 
 /// The section is over, so a panic of a hook must not cost the caller its outcome.
-fn restore_timeouts<C: NamedLockConnection>(conn: &mut C, hold: &mut Hold) {
+fn restore_timeouts<C: AnyConnection>(conn: &mut C, hold: &mut Hold) {
     if !hold.has_shortened_timeouts() {
         return;
     }
@@ -249,7 +249,7 @@ fn restore_timeouts<C: NamedLockConnection>(conn: &mut C, hold: &mut Hold) {
 }
 
 /// Kills the session without the application's hooks, because one of them has panicked.
-fn kill_silently<C: NamedLockConnection>(conn: &mut C) {
+fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
         status::mark_broken(conn);
         status::silence(conn);
@@ -259,7 +259,7 @@ fn kill_silently<C: NamedLockConnection>(conn: &mut C) {
 }
 
 /// Whether another session holds the lock. `None`: there was no answer, or it came from another server.
-pub(crate) fn is_held_by<C: NamedLockConnection>(
+pub(crate) fn is_held_by<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
     session: ConnectionId,
@@ -270,7 +270,7 @@ pub(crate) fn is_held_by<C: NamedLockConnection>(
 }
 
 /// Adds the holder of the lock to a timeout, if the server says who it is.
-pub(crate) fn with_holder<C: NamedLockConnection>(mut error: NamedLockError, conn: &mut C) -> NamedLockError {
+pub(crate) fn with_holder<C: AnyConnection>(mut error: NamedLockError, conn: &mut C) -> NamedLockError {
     if let NamedLockError::Timeout { name, holder, .. } = &mut error {
         *holder = ready(describe_holder::<Blocking, C>(conn, name)).ok().flatten().map(Box::new);
     }

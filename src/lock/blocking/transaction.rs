@@ -5,7 +5,7 @@ use diesel::result::Error;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, NamedLockConnection},
+        status::{self, AnyConnection},
     },
     section::ask::{roll_back_plainly, roll_back_refused},
 };
@@ -19,7 +19,7 @@ use crate::{
 /// `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit what `work` has written.
 pub(crate) fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
     E: From<Error>,
     F: FnOnce(&mut C) -> Result<T, E>,
 {

@@ -6,24 +6,26 @@ use std::{
     time::Duration,
 };
 
-use diesel_async::AsyncMysqlConnection;
+use diesel::mysql::Mysql;
+use diesel_async::{AsyncConnectionCore, AsyncMysqlConnection};
 use scopeguard::ScopeGuard;
 use tokio::{runtime::Handle, time::sleep};
 
 use crate::{
     driver::{
         nonblocking::close,
-        status::nonblocking::{self as status, NamedLockConnection},
+        status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
     },
     lock::owned::Owned,
     section::{hold::Hold, log_line},
+    statement::backend::NamedLockBackend,
 };
 
 /// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own: plain, from bb8's `get_owned()` (feature `bb8`), or from deadpool
 /// (feature `deadpool`).
 ///
 /// For a manager of your own, implement it: `impl OwnedConnection for MyConnection {}`.
-pub trait OwnedConnection: NamedLockConnection + Send + Sized + 'static {
+pub trait OwnedConnection<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + Send + Sized + 'static {
     /// Closes the connection without waiting for anything, because the future that used it was dropped. Called from `Drop`, also outside a
     /// runtime.
     ///
@@ -34,16 +36,32 @@ pub trait OwnedConnection: NamedLockConnection + Send + Sized + 'static {
     }
 }
 
+/// An [`OwnedConnection`] of any supported backend. There is nothing to implement.
+pub trait AnyOwnedConnection: AnyConnection + 'static {
+    #[doc(hidden)]
+    const CLOSE: fn(Self);
+}
+
+impl<DB: NamedLockBackend, C: AsyncConnectionCore<Backend = DB> + OwnedConnection<DB>> AnyOwnedConnection for C {
+    const CLOSE: fn(Self) = Self::close;
+}
+
 impl OwnedConnection for AsyncMysqlConnection {}
 
+#[cfg(feature = "mariadb")]
+impl OwnedConnection<diesel::mariadb::Mariadb> for diesel_async::AsyncMariadbConnection {}
+
 #[cfg(feature = "bb8")]
-impl<M: bb8::ManageConnection<Connection: NamedLockConnection>> OwnedConnection for bb8::PooledConnection<'static, M> {}
+impl<M, DB: NamedLockBackend> OwnedConnection<DB> for bb8::PooledConnection<'static, M> where
+    M: bb8::ManageConnection<Connection: NamedLockConnection<DB>>
+{
+}
 
 /// deadpool keeps a broken connection until it would hand that connection out.
 #[cfg(feature = "deadpool")]
-impl<M> OwnedConnection for deadpool::managed::Object<M>
+impl<M, DB: NamedLockBackend> OwnedConnection<DB> for deadpool::managed::Object<M>
 where
-    M: deadpool::managed::Manager<Type: NamedLockConnection> + 'static,
+    M: deadpool::managed::Manager<Type: NamedLockConnection<DB>> + 'static,
 {
     fn close(self) {
         drop(Self::take(self));
@@ -54,23 +72,23 @@ where
 const LINGER: Duration = Duration::from_millis(1200);
 
 /// Whether the connection is owned or borrowed, and how it is given up.
-pub(crate) trait Connection: DerefMut<Target: NamedLockConnection + Sized> + Send {
+pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> + Send {
     /// With `lingers`, an owned connection keeps its place in its pool until the server has noticed that it is closed.
     fn discard(self, lingers: bool);
 }
 
 /// The caller has the connection, and may keep it.
-impl<C: NamedLockConnection> Connection for &mut C {
+impl<C: AnyConnection> Connection for &mut C {
     fn discard(self, _: bool) {
         mark_and_close(self);
     }
 }
 
-impl<C: OwnedConnection> Connection for Owned<C> {
+impl<C: AnyOwnedConnection> Connection for Owned<C> {
     fn discard(mut self, lingers: bool) {
         mark_and_close(&mut self.0);
         // Outside a runtime, some pools panic when a connection is dropped.
-        let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| conn.close()))));
+        let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
         if lingers && let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
                 sleep(LINGER).await;
@@ -82,7 +100,7 @@ impl<C: OwnedConnection> Connection for Owned<C> {
 
 /// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second. If the
 /// connection can't be closed, the server is asked to kill the session after the statement that runs.
-fn mark_and_close<C: NamedLockConnection>(conn: &mut C) {
+fn mark_and_close<C: AnyConnection>(conn: &mut C) {
     status::mark_broken(conn);
     if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
         // A hook of the application has panicked.
@@ -151,12 +169,12 @@ impl<P: Connection> Drop for CloseOnDrop<P> {
 /// taken for the next one.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
-pub(crate) fn poison_on_drop<C: NamedLockConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
+pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
 /// Disarms it: nothing is in flight any more.
-pub(crate) fn finished<C: NamedLockConnection, T>(conn: PoisonOnDrop<'_, C>, answer: T) -> T {
+pub(crate) fn finished<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, answer: T) -> T {
     ScopeGuard::into_inner(conn);
     answer
 }

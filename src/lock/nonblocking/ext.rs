@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use diesel::mysql::Mysql;
+
 use super::{
     NamedLock,
     cancel::{finished, poison_on_drop},
@@ -9,18 +11,22 @@ use super::{
     work::AsyncWork,
 };
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{
+        nonblocking::Nonblocking,
+        status::nonblocking::{AnyConnection, NamedLockConnection},
+    },
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
     section::ask::holds_lock,
+    statement::backend::NamedLockBackend,
 };
 
 /// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
 ///
 /// The methods are those of the blocking [`NamedLockExt`](crate::NamedLockExt), with async closures. The closure gets the same
 /// connection. The futures are `Send` and may be dropped at any moment: see [Cancellation](super#cancellation).
-pub trait NamedLockExt: NamedLockConnection {
+pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
     /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero asks once. `name` is a
@@ -176,4 +182,4 @@ pub trait NamedLockExt: NamedLockConnection {
     }
 }
 
-impl<C: NamedLockConnection> NamedLockExt for C {}
+impl<C: AnyConnection> NamedLockExt<C::Backend> for C {}

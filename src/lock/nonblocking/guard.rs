@@ -10,7 +10,7 @@ use diesel::result::QueryResult;
 
 use super::{
     NamedLock,
-    cancel::OwnedConnection,
+    cancel::AnyOwnedConnection,
     keep_alive::{self, Watchable, WatchedGuard},
     section::{self, Finished, HeldLock},
     transaction::transaction,
@@ -46,7 +46,7 @@ use crate::{
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
-pub struct NamedLockGuard<C: OwnedConnection>(pub(crate) HeldLock<Owned<C>>);
+pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) HeldLock<Owned<C>>);
 
 impl NamedLock {
     /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from deadpool.
@@ -73,7 +73,7 @@ impl NamedLock {
     ///
     /// Returns [`GuardError`], which has the connection and any [`NamedLockError`] for which
     /// [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
-    pub fn acquire<C: OwnedConnection>(
+    pub fn acquire<C: AnyOwnedConnection>(
         &self,
         conn: C,
     ) -> impl Future<Output = Result<NamedLockGuard<C>, GuardError<C>>> + Send + use<C> {
@@ -94,7 +94,7 @@ impl NamedLock {
     }
 }
 
-impl<C: OwnedConnection> NamedLockGuard<C> {
+impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// Rolls back what is open, releases the lock, awaits the server's confirmation, and returns the connection.
     ///
     /// # Errors
@@ -176,7 +176,7 @@ impl<C: OwnedConnection> NamedLockGuard<C> {
     }
 }
 
-impl<C: OwnedConnection> Watchable for NamedLockGuard<C> {
+impl<C: AnyOwnedConnection> Watchable for NamedLockGuard<C> {
     fn watched_locks(&self) -> (Names, ConnectionId) {
         (self.0.locks().clone(), self.0.session())
     }
@@ -194,7 +194,7 @@ impl<C: OwnedConnection> Watchable for NamedLockGuard<C> {
     }
 }
 
-impl<C: OwnedConnection> Deref for NamedLockGuard<C> {
+impl<C: AnyOwnedConnection> Deref for NamedLockGuard<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
@@ -202,13 +202,13 @@ impl<C: OwnedConnection> Deref for NamedLockGuard<C> {
     }
 }
 
-impl<C: OwnedConnection> DerefMut for NamedLockGuard<C> {
+impl<C: AnyOwnedConnection> DerefMut for NamedLockGuard<C> {
     fn deref_mut(&mut self) -> &mut C {
         self.0.conn()
     }
 }
 
-impl<C: OwnedConnection> fmt::Debug for NamedLockGuard<C> {
+impl<C: AnyOwnedConnection> fmt::Debug for NamedLockGuard<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (names, connection_id) = (self.names(), self.connection_id());
         f.debug_struct("NamedLockGuard")

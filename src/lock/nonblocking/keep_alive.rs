@@ -23,7 +23,7 @@ use super::{
 use crate::{
     driver::{
         nonblocking::Nonblocking,
-        status::nonblocking::{self as status, NamedLockConnection},
+        status::nonblocking::{self as status, AnyConnection},
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{SHORTEST_INTERVAL, Watch},
@@ -220,7 +220,7 @@ pub(crate) async fn keep_alive_while<C, T>(
     compute: impl Future<Output = T>,
 ) -> T
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
 {
     let computed = Notify::new();
     let mut pings = pin!(ping_until(watch, conn, interval.max(SHORTEST_INTERVAL), &computed));
@@ -236,7 +236,7 @@ where
 }
 
 /// Never returns before `computed` is notified.
-async fn ping_until<C: NamedLockConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
+async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
     loop {
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);

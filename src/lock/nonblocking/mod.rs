@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use self::{transaction::transaction, work::AsyncWork};
 use crate::{
-    driver::status::nonblocking::NamedLockConnection,
+    driver::status::nonblocking::AnyConnection,
     error::NamedLockError,
     lock,
     name::{LockName, names::Names},
@@ -133,7 +133,7 @@ impl NamedLock {
         work: F,
     ) -> impl Future<Output = Result<T, E>> + Send + use<'a, 'c, C, T, E, F>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
         for<'r> F:
@@ -155,7 +155,7 @@ impl NamedLock {
         work: F,
     ) -> impl Future<Output = Result<Option<T>, E>> + Send + use<'a, 'c, C, T, E, F>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
         for<'r> F:
@@ -190,7 +190,7 @@ impl NamedLock {
         work: F,
     ) -> impl Future<Output = Result<T, E>> + Send + use<'a, 'c, C, T, E, F>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         T: Send + 'a,
         E: From<NamedLockError> + From<diesel::result::Error> + Send + 'a,
         for<'r> F:
@@ -211,7 +211,7 @@ impl NamedLock {
         work: F,
     ) -> impl Future<Output = Result<Section<T>, NamedLockError>> + Send + use<'a, 'c, C, T, F>
     where
-        C: NamedLockConnection,
+        C: AnyConnection,
         T: Send + 'a,
         for<'r> F: AsyncFnOnce(&'r mut C) -> T + AsyncWork<&'r mut C, T, Future: Send> + Send + 'a,
         'a: 'c,

@@ -8,7 +8,7 @@ use super::work::AsyncWork;
 use crate::{
     driver::{
         nonblocking::Nonblocking,
-        status::nonblocking::{self as status, NamedLockConnection},
+        status::nonblocking::{self as status, AnyConnection},
     },
     section::ask::{roll_back_plainly, roll_back_refused},
 };
@@ -24,7 +24,7 @@ use crate::{
 /// `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit what `work` has written.
 pub(crate) async fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
     T: Send,
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
@@ -38,7 +38,7 @@ where
 
 async fn run<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
     T: Send,
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
@@ -63,7 +63,7 @@ where
 }
 
 /// Returns an error only if a savepoint stays.
-async fn roll_back<C: NamedLockConnection>(conn: &mut C) -> QueryResult<()> {
+async fn roll_back<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     let Ok(depth) = status::depth(conn) else { return Ok(()) };
     let Err(struck) = C::TransactionManager::rollback_transaction(conn).await else { return Ok(()) };
     if status::depth(conn).is_ok() {

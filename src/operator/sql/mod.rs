@@ -5,16 +5,18 @@ pub(crate) mod named_locks;
 
 use diesel::{
     deserialize::QueryableByName,
-    mysql::Mysql,
     result::{Error, QueryResult},
     sql_query,
-    sql_types::{BigInt, Text, Unsigned},
+    sql_types::{BigInt, Text, Unsigned, Untyped},
 };
 
 use super::error::OperatorError;
-use crate::driver::{
-    Driver,
-    retry::{Failed, RetryOn, error_number, retry},
+use crate::{
+    driver::{
+        Driver,
+        retry::{Failed, RetryOn, error_number, retry},
+    },
+    statement::backend::FromRow,
 };
 
 /// Asks, and repeats the question if `KILL QUERY` may have struck it.
@@ -24,7 +26,7 @@ use crate::driver::{
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,
-    R: QueryableByName<Mysql>,
+    R: FromRow<Untyped>,
 {
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql_query(query)).await)
 }
@@ -37,7 +39,7 @@ pub(crate) async fn query_privileged<D, C, R>(
 ) -> Result<Vec<R>, OperatorError>
 where
     D: Driver<C>,
-    R: QueryableByName<Mysql>,
+    R: FromRow<Untyped>,
 {
     match query_rows::<D, C, R>(conn, query).await {
         Ok(rows) => Ok(rows),

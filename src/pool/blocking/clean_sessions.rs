@@ -8,7 +8,7 @@ use log::warn;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, NamedLockConnection},
+        status::{self, AnyConnection},
     },
     section::{
         clean::{Cleaned, clean_session},
@@ -74,7 +74,7 @@ impl<M> CleanSessions<M> {
 impl<M> ManageConnection for CleanSessions<M>
 where
     M: ManageConnection,
-    M::Connection: NamedLockConnection,
+    M::Connection: AnyConnection,
 {
     type Connection = M::Connection;
     type Error = M::Error;
@@ -94,7 +94,7 @@ where
     }
 }
 
-fn is_cleaned<C: NamedLockConnection>(conn: &mut C) -> bool {
+fn is_cleaned<C: AnyConnection>(conn: &mut C) -> bool {
     if !matches!(status::depth(conn), Ok(0)) {
         // Otherwise Diesel would continue with a transaction that no longer exists.
         return false;

@@ -16,7 +16,7 @@ use super::{
     section::PooledSection,
 };
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     error::{NamedLockError, guard::KeepAliveError},
     lock::{
         NamedLock,
@@ -38,7 +38,7 @@ use crate::{
 pub struct PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// `None` once it is released.
     pooled: Option<PooledLock<M>>,
@@ -51,7 +51,7 @@ where
 impl<M> NamedLockPool<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
@@ -91,7 +91,7 @@ where
 impl<M> PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Rolls back what is open, and releases the lock, confirmed by the server. Or hands off the lock to the next thread in the queue, together
     /// with the connection.
@@ -183,7 +183,7 @@ const NOT_RELEASED: &str = "a guard holds its lock until it is released";
 impl<M> Deref for PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     type Target = PooledConnection<M>;
 
@@ -195,7 +195,7 @@ where
 impl<M> DerefMut for PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn deref_mut(&mut self) -> &mut PooledConnection<M> {
         self.entered_mut().held_lock.conn()
@@ -205,7 +205,7 @@ where
 impl<M> Drop for PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn drop(&mut self) {
         if thread::panicking() {
@@ -219,7 +219,7 @@ where
 impl<M> fmt::Debug for PooledGuard<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (names, connection_id) = (self.names(), self.connection_id());

@@ -11,7 +11,7 @@ use scopeguard::ScopeGuard;
 
 use super::NamedLockPoolBuilder;
 use crate::{
-    driver::{ANSWER_LIMIT, status::NamedLockConnection},
+    driver::{ANSWER_LIMIT, status::AnyConnection},
     error::NamedLockError,
     lock::{
         blocking::section::{HeldLock, is_held_by, release_kept, was_held},
@@ -35,7 +35,7 @@ pub(super) type HeldPooledLock<M> = HeldLock<Owned<PooledConnection<M>>>;
 pub(super) struct PooledLock<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) held_lock: HeldPooledLock<M>,
     /// `None` if another thread may acquire such a lock, too.
@@ -51,7 +51,7 @@ where
 impl<M> PooledLock<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// From now on, its turns may move between threads.
     pub(super) fn detach(&self) {
@@ -185,7 +185,7 @@ pub(super) struct Held<M: ManageConnection> {
 impl<M> Held<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) fn into_baton(self) -> HandOff<M> {
         scopeguard::guard(self, |held| {
@@ -226,7 +226,7 @@ pub(super) fn wait_for_confirmation<M>(
 ) -> Option<NamedLockError>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     let Holder { session, server } = member.holder();
     let mut pause = PATIENCE;

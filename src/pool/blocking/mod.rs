@@ -15,7 +15,7 @@ use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        status::AnyConnection,
     },
     error::NamedLockError,
     lock::{NamedLock, blocking::transaction::transaction},
@@ -134,7 +134,7 @@ impl<M: ManageConnection> NamedLockPool<M> {
 impl<M> NamedLockPool<M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     /// Waits for the lock for at most `timeout`, then runs `work` on a connection of the pool whose session holds the lock.
     ///
@@ -386,7 +386,7 @@ impl<M: ManageConnection> fmt::Debug for NamedLockPoolBuilder<M> {
 /// For the connections and errors of any manager.
 impl<C, E> CustomizeConnection<C, E> for IdleLimit
 where
-    C: NamedLockConnection,
+    C: AnyConnection,
     E: From<diesel::result::Error>,
 {
     fn on_acquire(&self, conn: &mut C) -> Result<(), E> {

@@ -10,7 +10,7 @@ use super::{
     hand_off::{HandOff, Held, HeldPooledLock, PooledLock, Turn},
 };
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::status::AnyConnection,
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
@@ -34,7 +34,7 @@ pub(super) struct PooledSection<'a, M: ManageConnection> {
 impl<'a, M> PooledSection<'a, M>
 where
     M: ManageConnection,
-    PooledConnection<M>: NamedLockConnection,
+    PooledConnection<M>: AnyConnection,
 {
     pub(super) fn new(locks: &'a NamedLockPool<M>, lock: &'a NamedLock) -> Result<Self, NamedLockError> {
         let (queue, options) = (&locks.0.queue, &locks.0.options);

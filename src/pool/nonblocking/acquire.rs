@@ -29,6 +29,7 @@ use crate::{
     name::slots::Wanted,
     pool::protocol::HandOffCount,
     section::{acquire::Request, hold::Hold},
+    statement::backend::NamedLockBackend,
 };
 
 /// How often the task checks whether anybody still wants its lock.
@@ -37,15 +38,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
 
 /// The turn for the first name, if the section needs one, and those for the other names.
-pub(super) type Turns<P> = (Option<Turn<P>>, Vec<Turn<P>>);
+pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
 
 /// Acquires the locks. If this future is dropped, a task takes `turns` and continues.
-pub(super) async fn acquire<P: ConnectionPool>(
-    shared: &Arc<Shared<P>>,
+pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
+    shared: &Arc<Shared<P, DB>>,
     conn: P::Connection,
     lock: &NamedLock,
     request: Request,
-    turns: &mut Turns<P>,
+    turns: &mut Turns<P, DB>,
 ) -> Acquired<P::Connection> {
     let hands_off = shared.hand_offs.are_for(lock, &request);
     let armed = CloseOnDrop::new(Owned(conn), Hold::new(lock.locks().clone())).lingering();
@@ -60,10 +61,10 @@ pub(super) async fn acquire<P: ConnectionPool>(
     acquired
 }
 
-async fn finish<P: ConnectionPool>(
-    shared: Arc<Shared<P>>,
+async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
+    shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
-    (turn, other_turns): Turns<P>,
+    (turn, other_turns): Turns<P, DB>,
     hands_off: bool,
     mut pending: Pin<Box<impl Future<Output = Acquired<P::Connection>>>>,
 ) {

@@ -2,14 +2,16 @@
 
 use std::error::Error;
 
+use diesel::mysql::Mysql;
+
 #[cfg(any(feature = "bb8", feature = "deadpool"))]
 use crate::driver::status::nonblocking::NamedLockConnection;
-use crate::lock::nonblocking::cancel::OwnedConnection;
+use crate::{lock::nonblocking::cancel::OwnedConnection, statement::backend::NamedLockBackend};
 
 /// A pool of async connections: of bb8 (feature `bb8`), of deadpool (feature `deadpool`), or your own.
-pub trait ConnectionPool: Send + Sync + 'static {
+pub trait ConnectionPool<DB: NamedLockBackend = Mysql>: Send + Sync + 'static {
     /// A connection that returns to its pool when it is dropped.
-    type Connection: OwnedConnection;
+    type Connection: OwnedConnection<DB>;
 
     /// Checks out a connection. The future may be dropped while it waits.
     ///
@@ -23,9 +25,9 @@ pub trait ConnectionPool: Send + Sync + 'static {
 }
 
 #[cfg(feature = "bb8")]
-impl<M> ConnectionPool for bb8::Pool<M>
+impl<M, DB: NamedLockBackend> ConnectionPool<DB> for bb8::Pool<M>
 where
-    M: bb8::ManageConnection<Connection: NamedLockConnection, Error: Error + Send + Sync>,
+    M: bb8::ManageConnection<Connection: NamedLockConnection<DB>, Error: Error + Send + Sync>,
 {
     type Connection = bb8::PooledConnection<'static, M>;
 
@@ -42,9 +44,9 @@ where
 }
 
 #[cfg(feature = "deadpool")]
-impl<M> ConnectionPool for deadpool::managed::Pool<M>
+impl<M, DB: NamedLockBackend> ConnectionPool<DB> for deadpool::managed::Pool<M>
 where
-    M: deadpool::managed::Manager<Type: NamedLockConnection, Error: Error + Send + Sync> + 'static,
+    M: deadpool::managed::Manager<Type: NamedLockConnection<DB>, Error: Error + Send + Sync> + 'static,
 {
     type Connection = deadpool::managed::Object<M>;
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use diesel::result::QueryResult;
+use diesel::{mysql::Mysql, result::QueryResult};
 
 use super::{NamedLockPool, connection_pool::ConnectionPool, hand_off::PooledLock, section::PooledSection};
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
     },
     name::{LockName, names::Names},
     session::ConnectionId,
+    statement::backend::NamedLockBackend,
 };
 
 /// A guard that holds a named lock and owns a connection of the pool.
@@ -27,13 +28,13 @@ use crate::{
 /// hands off the lock to the next task in the queue, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If it
 /// is dropped, the session is killed, and then it is the next task's turn.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
-pub struct PooledGuard<P: ConnectionPool> {
-    pooled: PooledLock<P>,
-    locks: NamedLockPool<P>,
+pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
+    pooled: PooledLock<P, DB>,
+    locks: NamedLockPool<P, DB>,
     lock: NamedLock,
 }
 
-impl<P: ConnectionPool> NamedLockPool<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
     /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run). The lock's timeout covers the
@@ -42,13 +43,13 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     /// # Errors
     ///
     /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
-    pub async fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<P>, NamedLockError> {
+    pub async fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<P, DB>, NamedLockError> {
         let pooled = PooledSection::new(self, lock.clone().into())?.enter().await?;
         Ok(PooledGuard { pooled, locks: self.clone(), lock: lock.clone() })
     }
 }
 
-impl<P: ConnectionPool> PooledGuard<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// Rolls back what is open, releases the lock or hands it off to the next task, and returns the connection to its pool.
     ///
     /// # Errors
@@ -118,7 +119,7 @@ impl<P: ConnectionPool> PooledGuard<P> {
     }
 }
 
-impl<P: ConnectionPool> Watchable for PooledGuard<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Watchable for PooledGuard<P, DB> {
     fn watched_locks(&self) -> (Names, ConnectionId) {
         (self.pooled.held_lock.locks().clone(), self.pooled.held_lock.session())
     }
@@ -136,7 +137,7 @@ impl<P: ConnectionPool> Watchable for PooledGuard<P> {
     }
 }
 
-impl<P: ConnectionPool> Deref for PooledGuard<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Deref for PooledGuard<P, DB> {
     type Target = P::Connection;
 
     fn deref(&self) -> &P::Connection {
@@ -144,13 +145,13 @@ impl<P: ConnectionPool> Deref for PooledGuard<P> {
     }
 }
 
-impl<P: ConnectionPool> DerefMut for PooledGuard<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> DerefMut for PooledGuard<P, DB> {
     fn deref_mut(&mut self) -> &mut P::Connection {
         self.pooled.held_lock.conn()
     }
 }
 
-impl<P: ConnectionPool> fmt::Debug for PooledGuard<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> fmt::Debug for PooledGuard<P, DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (names, connection_id) = (self.names(), self.connection_id());
         f.debug_struct("PooledGuard")

@@ -9,7 +9,7 @@ use crate::{
     driver::{nonblocking::Nonblocking, status::nonblocking as status},
     lock::{
         nonblocking::{
-            cancel::{CloseOnDrop, OwnedConnection},
+            cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection},
             section::{Finished, HeldLock},
         },
         owned::Owned,
@@ -19,30 +19,31 @@ use crate::{
     queue::{line, tasks::Tasks},
     section::{hold::Hold, kill::kill_holder, log_line, outcome::Section},
     session::ConnectionId,
+    statement::backend::NamedLockBackend,
 };
 
-pub(super) type Turn<P> = line::Turn<LockName, HandOff<P>, Tasks>;
+pub(super) type Turn<P, DB> = line::Turn<LockName, HandOff<P, DB>, Tasks>;
 
 /// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is dropped, the connection
 /// is closed.
-pub(super) struct HandOff<P: ConnectionPool> {
+pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) armed: CloseOnDrop<Owned<P::Connection>>,
     pub(super) count: HandOffCount,
 }
 
 /// A section that holds its lock. If it is dropped, its session is given up before its turns end: in the order of these fields.
-pub(super) struct PooledLock<P: ConnectionPool> {
+pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) held_lock: HeldLock<Owned<P::Connection>>,
-    pub(super) kill_on_drop: KillOnDrop<P>,
+    pub(super) kill_on_drop: KillOnDrop<P, DB>,
     /// `None` if another task may acquire such a lock, too.
-    pub(super) turn: Option<Turn<P>>,
-    pub(super) other_turns: Vec<Turn<P>>,
+    pub(super) turn: Option<Turn<P, DB>>,
+    pub(super) other_turns: Vec<Turn<P, DB>>,
     pub(super) count: HandOffCount,
     /// Whether the lock can be handed off at all.
     pub(super) hands_off: bool,
 }
 
-impl<P: ConnectionPool> PooledLock<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure has dropped may have
     /// left the connection out of step.
     pub(super) async fn release_or_hand_off<T>(
@@ -51,7 +52,7 @@ impl<P: ConnectionPool> PooledLock<P> {
         names: &[LockName],
         value: T,
     ) -> Section<T> {
-        let can_pass = self.turn.as_ref().is_some_and(Turn::<P>::can_pass);
+        let can_pass = self.turn.as_ref().is_some_and(Turn::<P, DB>::can_pass);
         let is_kept = self.hands_off && hand_offs.may_follow(self.count) && can_pass && {
             self.held_lock.has_no_transaction() && self.held_lock.is_confirmed().await
         };
@@ -114,7 +115,7 @@ impl<P: ConnectionPool> PooledLock<P> {
 }
 
 /// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
-async fn release_kept<C: OwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
+async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
     let (conn, hold) = armed.parts();
     let released = hold.release::<Nonblocking, C>(conn).await;
     log_line::hand_off_unclaimed(hold, &released);
@@ -130,13 +131,13 @@ const HAS_TURN: &str = "a lock that is handed off is in its turn";
 ///
 /// The id comes from the server itself, which is asked whether that session holds the lock. So it can't be another session behind a proxy. It
 /// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
-pub(super) struct KillOnDrop<P: ConnectionPool> {
+pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     /// `None` once it is disarmed.
-    held: Option<(Arc<Shared<P>>, ConnectionId, Names)>,
+    held: Option<(Arc<Shared<P, DB>>, ConnectionId, Names)>,
 }
 
-impl<P: ConnectionPool> KillOnDrop<P> {
-    pub(super) fn new(shared: &Arc<Shared<P>>, session: ConnectionId, names: &Names) -> Self {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> KillOnDrop<P, DB> {
+    pub(super) fn new(shared: &Arc<Shared<P, DB>>, session: ConnectionId, names: &Names) -> Self {
         Self { held: Some((shared.clone(), session, names.clone())) }
     }
 
@@ -145,7 +146,7 @@ impl<P: ConnectionPool> KillOnDrop<P> {
     }
 }
 
-impl<P: ConnectionPool> Drop for KillOnDrop<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Drop for KillOnDrop<P, DB> {
     fn drop(&mut self) {
         if let (Some((shared, session, names)), Ok(runtime)) = (self.held.take(), Handle::try_current()) {
             runtime.spawn(async move { kill(&shared.pool, session, names).await });
@@ -156,7 +157,7 @@ impl<P: ConnectionPool> Drop for KillOnDrop<P> {
 /// How long to wait for a connection.
 const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn kill<P: ConnectionPool>(pool: &P, session: ConnectionId, names: Names) {
+async fn kill<P: ConnectionPool<DB>, DB: NamedLockBackend>(pool: &P, session: ConnectionId, names: Names) {
     // A statement that outlasts this ends by itself.
     let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
     let mut armed = CloseOnDrop::new(Owned(conn), Hold::new(names.clone()));

@@ -6,7 +6,9 @@ pub(crate) mod guard;
 pub(crate) mod hand_off;
 pub(crate) mod section;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use diesel::mysql::Mysql;
 
 pub use self::{connection_pool::ConnectionPool, guard::PooledGuard};
 use self::{hand_off::HandOff, section::PooledSection};
@@ -17,6 +19,7 @@ use crate::{
     name::LockName,
     queue::{line::Queue, tasks::Tasks},
     section::outcome::{Section, if_free},
+    statement::backend::NamedLockBackend,
 };
 
 /// Sections on connections of a pool of bb8 or deadpool, with a queue in which tasks wait without a connection each.
@@ -63,15 +66,17 @@ use crate::{
 /// **A section that nobody polls keeps its lock.** When its turn has come, it may have been handed the lock, and then neither its timeout nor
 /// that of others ends it. This happens to a future that is pinned outside of a `select!` whose other branches take long. Spawn such a section as
 /// a task.
-pub struct NamedLockPool<P: ConnectionPool>(Arc<Shared<P>>);
+///
+/// The backend `DB` is inferred. Where the type is written out for an `AsyncMariadbConnection`, it is `NamedLockPool<P, Mariadb>`.
+pub struct NamedLockPool<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql>(Arc<Shared<P, DB>>);
 
-struct Shared<P: ConnectionPool> {
-    queue: Queue<LockName, HandOff<P>, Tasks>,
+struct Shared<P: ConnectionPool<DB>, DB: NamedLockBackend> {
+    queue: Queue<LockName, HandOff<P, DB>, Tasks>,
     pool: P,
     hand_offs: HandOffs,
 }
 
-impl<P: ConnectionPool> NamedLockPool<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Creates a `NamedLockPool` on `pool`, with the default options.
     #[must_use]
     pub fn new(pool: P) -> Self {
@@ -79,7 +84,7 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     }
 
     /// Returns a builder, to set options.
-    pub fn builder(pool: P) -> NamedLockPoolBuilder<P> {
+    pub fn builder(pool: P) -> NamedLockPoolBuilder<P, DB> {
         NamedLockPoolBuilder::new(pool)
     }
 
@@ -258,13 +263,13 @@ impl<P: ConnectionPool> NamedLockPool<P> {
     }
 }
 
-impl<P: ConnectionPool> Clone for NamedLockPool<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Clone for NamedLockPool<P, DB> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<P: ConnectionPool> fmt::Debug for NamedLockPool<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> fmt::Debug for NamedLockPool<P, DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NamedLockPool").field("waiting", &self.total_waiting()).finish_non_exhaustive()
     }
@@ -272,14 +277,15 @@ impl<P: ConnectionPool> fmt::Debug for NamedLockPool<P> {
 
 /// The options of a [`NamedLockPool`].
 #[must_use = "options do nothing without `build`"]
-pub struct NamedLockPoolBuilder<P: ConnectionPool> {
+pub struct NamedLockPoolBuilder<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
     pool: P,
     hand_offs: HandOffs,
+    backend: PhantomData<DB>,
 }
 
-impl<P: ConnectionPool> NamedLockPoolBuilder<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
     pub(super) fn new(pool: P) -> Self {
-        Self { pool, hand_offs: HandOffs::new() }
+        Self { pool, hand_offs: HandOffs::new(), backend: PhantomData }
     }
 
     /// Sets how many times a lock is handed off from task to task before it is released to other processes. With 0, every section acquires
@@ -309,13 +315,13 @@ impl<P: ConnectionPool> NamedLockPoolBuilder<P> {
 
     /// Creates the `NamedLockPool`.
     #[must_use]
-    pub fn build(self) -> NamedLockPool<P> {
-        let Self { pool, hand_offs } = self;
+    pub fn build(self) -> NamedLockPool<P, DB> {
+        let Self { pool, hand_offs, .. } = self;
         NamedLockPool(Arc::new(Shared { queue: Queue::new(), pool, hand_offs }))
     }
 }
 
-impl<P: ConnectionPool> fmt::Debug for NamedLockPoolBuilder<P> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> fmt::Debug for NamedLockPoolBuilder<P, DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NamedLockPoolBuilder").field("hand_offs", &self.hand_offs).finish_non_exhaustive()
     }

@@ -31,18 +31,19 @@ use crate::{
     pool::protocol::{HandOffCount, HandOffs, Waited, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
+    statement::backend::NamedLockBackend,
 };
 
 /// A section that waits for its lock, with the time that it has spent so far.
-pub(super) struct PooledSection<P: ConnectionPool> {
-    shared: Arc<Shared<P>>,
+pub(super) struct PooledSection<P: ConnectionPool<DB>, DB: NamedLockBackend> {
+    shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
     request: Request,
     spent: Waited,
 }
 
-impl<P: ConnectionPool> PooledSection<P> {
-    pub(super) fn new(locks: &NamedLockPool<P>, lock: NamedLock) -> Result<Self, NamedLockError> {
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
+    pub(super) fn new(locks: &NamedLockPool<P, DB>, lock: NamedLock) -> Result<Self, NamedLockError> {
         let request = lock.request()?;
         Ok(Self { shared: locks.0.clone(), lock, request, spent: Waited::default() })
     }
@@ -75,7 +76,7 @@ impl<P: ConnectionPool> PooledSection<P> {
     }
 
     /// Waits until it is its turn and the lock is held.
-    pub(super) async fn enter(mut self) -> Result<PooledLock<P>, NamedLockError> {
+    pub(super) async fn enter(mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
         let pooled = pooled.inspect_err(|error| hand_offs.report_not_begun(names, error))?;
@@ -83,7 +84,7 @@ impl<P: ConnectionPool> PooledSection<P> {
         Ok(pooled)
     }
 
-    async fn wait_and_begin(&mut self) -> Result<PooledLock<P>, NamedLockError> {
+    async fn wait_and_begin(&mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
         let hands_off = self.shared.hand_offs.are_for(&self.lock, &self.request);
         let (turn, baton) = match self.request.is_in_line() {
             true => self.wait_for_turn(0, hands_off).await.map(|(turn, baton)| (Some(turn), baton))?,
@@ -111,7 +112,7 @@ impl<P: ConnectionPool> PooledSection<P> {
         &self,
         index: usize,
         takes_baton: bool,
-    ) -> Result<(Turn<P>, Option<HandOff<P>>), NamedLockError> {
+    ) -> Result<(Turn<P, DB>, Option<HandOff<P, DB>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_baton).await;
         // Without the lock, a turn that comes when the time is up is of no use.
@@ -138,7 +139,7 @@ impl<P: ConnectionPool> PooledSection<P> {
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
     /// restarted.
-    async fn begin(&mut self, turns: &mut Turns<P>) -> Result<HeldLock<Owned<P::Connection>>, NamedLockError> {
+    async fn begin(&mut self, turns: &mut Turns<P, DB>) -> Result<HeldLock<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.shared.pool.size();
         loop {
@@ -159,10 +160,10 @@ impl<P: ConnectionPool> PooledSection<P> {
 }
 
 /// Ends a section whose closure has returned or panicked.
-async fn release_or_hand_off<P: ConnectionPool, T>(
+async fn release_or_hand_off<P: ConnectionPool<DB>, DB: NamedLockBackend, T>(
     hand_offs: &HandOffs,
     names: &[LockName],
-    pooled: PooledLock<P>,
+    pooled: PooledLock<P, DB>,
     outcome: Result<T, Box<dyn Any + Send>>,
 ) -> Section<T> {
     match outcome {

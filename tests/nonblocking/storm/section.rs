@@ -6,7 +6,7 @@ use diesel_named_lock::{
     GuardError, NamedLockError,
     nonblocking::{NamedLock, NamedLockConnection, OwnedConnection},
 };
-use testkit::world::SOON;
+use testkit::{backend::Db, world::SOON};
 
 use super::{
     cut::Cut,
@@ -31,7 +31,7 @@ pub enum Ended<C> {
 }
 
 impl Section<'_> {
-    pub async fn run<C: OwnedConnection>(self, mut conn: C, cut: Cut) -> Ended<C> {
+    pub async fn run<C: OwnedConnection<Db>>(self, mut conn: C, cut: Cut) -> Ended<C> {
         let progress = Progress::new(self.lock);
         let lock = NamedLock::new(&*self.lock.name).unwrap().timeout(self.timeout);
         if self.is_owned {
@@ -59,7 +59,11 @@ impl Section<'_> {
         }
     }
 
-    async fn inside<C: NamedLockConnection>(self, conn: &mut C, progress: &Progress<'_>) -> Result<(), NamedLockError> {
+    async fn inside<C: NamedLockConnection<Db>>(
+        self,
+        conn: &mut C,
+        progress: &Progress<'_>,
+    ) -> Result<(), NamedLockError> {
         progress.enter();
         self.work.run(conn, self.lock).await?;
         progress.leave();

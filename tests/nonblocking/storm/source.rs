@@ -1,15 +1,13 @@
 //! Where connections come from.
 
-use diesel_async::{
-    AsyncMysqlConnection,
-    pooled_connection::{bb8, deadpool},
-};
+use diesel_async::pooled_connection::{bb8, deadpool};
 use diesel_named_lock::nonblocking::OwnedConnection;
+use testkit::backend::{AsyncDbConnection, Db};
 
 use crate::world::connect;
 
 pub trait Source: Send + Sync + 'static {
-    type Conn: OwnedConnection;
+    type Conn: OwnedConnection<Db>;
 
     fn get(&self) -> impl Future<Output = Self::Conn> + Send;
 }
@@ -17,23 +15,23 @@ pub trait Source: Send + Sync + 'static {
 pub struct Plain;
 
 impl Source for Plain {
-    type Conn = AsyncMysqlConnection;
+    type Conn = AsyncDbConnection;
 
     async fn get(&self) -> Self::Conn {
         connect().await
     }
 }
 
-impl Source for bb8::Pool<AsyncMysqlConnection> {
-    type Conn = bb8::PooledConnection<'static, AsyncMysqlConnection>;
+impl Source for bb8::Pool<AsyncDbConnection> {
+    type Conn = bb8::PooledConnection<'static, AsyncDbConnection>;
 
     async fn get(&self) -> Self::Conn {
         self.get_owned().await.expect("a connection of bb8")
     }
 }
 
-impl Source for deadpool::Pool<AsyncMysqlConnection> {
-    type Conn = deadpool::Object<AsyncMysqlConnection>;
+impl Source for deadpool::Pool<AsyncDbConnection> {
+    type Conn = deadpool::Object<AsyncDbConnection>;
 
     async fn get(&self) -> Self::Conn {
         self.get().await.expect("a connection of deadpool")

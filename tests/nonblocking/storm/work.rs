@@ -9,7 +9,7 @@ use diesel_named_lock::{
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt},
 };
 use futures_core::Stream;
-use testkit::world::SOON;
+use testkit::{backend::Db, world::SOON};
 
 use super::lock::Lock;
 use crate::world::{Number, number};
@@ -32,7 +32,7 @@ impl Work {
         [Self::Rows, Self::Nothing, Self::Statements, Self::Transaction, Self::Nested, Self::Reentrant];
 
     /// Under `lock`.
-    pub async fn run<C: NamedLockConnection>(self, conn: &mut C, lock: &Lock) -> Result<(), NamedLockError> {
+    pub async fn run<C: NamedLockConnection<Db>>(self, conn: &mut C, lock: &Lock) -> Result<(), NamedLockError> {
         match self {
             Self::Nothing => {}
             Self::Statements => {
@@ -68,12 +68,12 @@ impl Work {
 }
 
 /// The connection answers the question that it was asked, and no other.
-pub async fn assert_answers<C: NamedLockConnection>(conn: &mut C) {
+pub async fn assert_answers<C: NamedLockConnection<Db>>(conn: &mut C) {
     let asked = i64::from(fastrand::u32(..));
     assert_eq!(number(conn, &format!("SELECT {asked} AS number")).await, asked, "the answer to another question");
 }
 
-async fn ask<C: NamedLockConnection>(conn: &mut C) -> Result<(), NamedLockError> {
+async fn ask<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
     assert_answers(conn).await;
     Ok(())
 }

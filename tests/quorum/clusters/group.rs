@@ -2,6 +2,7 @@
 
 use diesel_named_lock::quorum::QuorumError;
 use testkit::{
+    backend::DbConnection,
     clusters::{
         group::{Mode, start_group, switch_over_to},
         kill_9,
@@ -66,7 +67,7 @@ fn single_primary() -> [Server; 3] {
 
 /// Sections write, on this member.
 fn assert_home(quorum: &TestQuorum, member: &Server, table: &str, n: u32) {
-    let port = |conn: &mut MysqlConnection| number(conn, "SELECT @@port AS number");
+    let port = |conn: &mut DbConnection| number(conn, "SELECT @@port AS number");
     let section = quorum.run(&unheld_lock(), |conn| {
         write(conn, table, n)?;
         Outcome::Ok(port(conn))

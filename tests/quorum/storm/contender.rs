@@ -8,12 +8,15 @@ use std::{
     time::Duration,
 };
 
-use diesel::{MysqlConnection, prelude::*, r2d2::NopErrorHandler, r2d2::Pool, sql_query};
+use diesel::{prelude::*, r2d2::NopErrorHandler, r2d2::Pool, sql_query};
 use diesel_named_lock::{
     NamedLock, NamedLockError,
     quorum::{QuorumError, QuorumGuard},
 };
-use testkit::world::{Manager, begin};
+use testkit::{
+    backend::DbConnection,
+    world::{Manager, begin},
+};
 
 use super::history::{Event, Log, Nanos, Outcome, SectionId, Thread, now};
 use crate::stage::{TestQuorum, nodes_of};
@@ -244,7 +247,7 @@ impl Stay<'_> {
         value.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    fn work(&self, conn: &mut MysqlConnection, plan: Plan) -> Result<(), Failed> {
+    fn work(&self, conn: &mut DbConnection, plan: Plan) -> Result<(), Failed> {
         match plan.work {
             Work::Query => drop(sql_query(format!("DO SLEEP({})", plan.time.as_secs_f64())).execute(conn)?),
             Work::LeaveOpen => {

@@ -8,9 +8,10 @@ use std::{
     time::Duration,
 };
 
-use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*, sql_query, sql_types::BigInt};
+use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::BigInt};
 use rustix::process::Signal;
 use test_server::Server;
+use testkit::backend::DbConnection;
 
 use super::crew::Crew;
 use crate::stage::*;
@@ -143,7 +144,7 @@ impl Tormentor {
     fn kill(&self, aim: Aim, count: usize, kill: &str) -> bool {
         const LOOKS: u32 = 20;
 
-        let connect = |node: usize| MysqlConnection::establish(&self.urls[node]).ok();
+        let connect = |node: usize| DbConnection::establish(&self.urls[node]).ok();
         // A server may die between two looks.
         let mut conns: Vec<_> = self.well().into_iter().take(count).filter_map(connect).collect();
         if conns.len() < count {
@@ -156,7 +157,7 @@ impl Tormentor {
         struck.filter(|has_struck| *has_struck).count() == count
     }
 
-    fn session(&self, conn: &mut MysqlConnection, aim: Aim) -> Option<i64> {
+    fn session(&self, conn: &mut DbConnection, aim: Aim) -> Option<i64> {
         #[derive(QueryableByName)]
         struct Session {
             #[diesel(sql_type = BigInt)]

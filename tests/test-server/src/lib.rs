@@ -35,4 +35,4 @@ mod unpacked;
 pub use mariadb::galera_library;
 pub use port::free_port;
 pub use product::Product;
-pub use server::Server;
+pub use server::{Server, with_scheme};

@@ -81,11 +81,11 @@ impl Server {
             .and_then(|recipe| Ok((Keeper::start(&folder, &recipe)?, recipe.without_init())));
         let (keeper, again) = prepared.inspect_err(|_| drop(fs::remove_dir_all(folder.path())))?;
 
-        let url = format!("mysql://root@localhost/test?unix_socket={}", setting.socket());
+        let url = with_scheme(&format!("root@localhost/test?unix_socket={}", setting.socket()));
         let (pid, version) = once_up(product, &url, &keeper, &folder)?;
         Ok(Server {
             url,
-            tcp_url: format!("mysql://root@127.0.0.1:{}/test", port.number),
+            tcp_url: with_scheme(&format!("root@127.0.0.1:{}/test", port.number)),
             product,
             version,
             private: Some(Private { pid, keepers: vec![keeper], folder, again, _port: port }),
@@ -158,6 +158,11 @@ impl Server {
     }
 }
 
+/// Makes a URL for the backend that `TEST_BACKEND` names. Each of Diesel's backends accepts only its own scheme.
+pub fn with_scheme(rest: &str) -> String {
+    format!("{}://{rest}", std::env::var("TEST_BACKEND").as_deref().unwrap_or("mysql"))
+}
+
 /// The server's process id and version.
 fn once_up(product: Product, url: &str, keeper: &Keeper, folder: &Folder) -> io::Result<(u32, String)> {
     let up = keeper.server_pid().and_then(|pid| Ok((pid, version_once_up(url, keeper)?)));
@@ -178,7 +183,7 @@ fn version_once_up(url: &str, keeper: &Keeper) -> io::Result<String> {
 }
 
 fn version_at(url: &str) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
-    let mut conn = MysqlConnection::establish(url)?;
+    let mut conn = MysqlConnection::establish(&url.replacen("mariadb://", "mysql://", 1))?;
     Ok(diesel::select(diesel::dsl::sql::<Text>("VERSION()")).get_result(&mut conn)?)
 }
 

@@ -1,14 +1,16 @@
 //! A database of its own for a test.
 
 use diesel::{
-    MysqlConnection,
     connection::SimpleConnection,
     prelude::*,
     r2d2::{ConnectionManager, Pool},
 };
 use url::Url;
 
-use crate::world::{self, Manager, fresh, number, server};
+use crate::{
+    backend::DbConnection,
+    world::{self, Manager, fresh, number, server},
+};
 
 pub struct Database {
     pub name: String,
@@ -39,8 +41,8 @@ impl Database {
         url.into()
     }
 
-    pub fn connect(&self) -> MysqlConnection {
-        MysqlConnection::establish(&self.url).expect("a connection to the test's database")
+    pub fn connect(&self) -> DbConnection {
+        DbConnection::establish(&self.url).expect("a connection to the test's database")
     }
 
     pub fn pool_of_one(&self) -> Pool<Manager> {

@@ -1,5 +1,6 @@
 //! What the test programs share.
 
+pub mod backend;
 pub mod child;
 pub mod clusters;
 pub mod database;

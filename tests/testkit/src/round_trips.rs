@@ -1,8 +1,8 @@
 //! What a session has asked its server, counted by the server itself.
 
-use diesel::{connection::LoadConnection, mysql::Mysql, prelude::*, sql_query, sql_types::Text};
+use diesel::{connection::LoadConnection, prelude::*, sql_query, sql_types::Text};
 
-use crate::world::*;
+use crate::{backend::Db, world::*};
 
 #[derive(QueryableByName)]
 struct Counter {
@@ -11,7 +11,7 @@ struct Counter {
 }
 
 /// Statements executed, each of them a round trip; and statements prepared, each one more.
-pub fn asked<C: LoadConnection<Backend = Mysql>>(conn: &mut C) -> (i64, i64) {
+pub fn asked<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
     let mut counter = |name: &str| -> i64 {
         let row: Counter = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'")).get_result(conn).expect("a counter");
         row.value.parse().expect("a number")
@@ -20,7 +20,7 @@ pub fn asked<C: LoadConnection<Backend = Mysql>>(conn: &mut C) -> (i64, i64) {
 }
 
 /// How many of them `work` adds.
-pub fn asked_by<C: LoadConnection<Backend = Mysql>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
+pub fn asked_by<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
     let first = asked(conn);
     let second = asked(conn);
     work(conn);

@@ -11,9 +11,7 @@ use std::{
 };
 
 use diesel::{
-    MysqlConnection,
     connection::{LoadConnection, SimpleConnection, TransactionManager},
-    mysql::Mysql,
     prelude::*,
     r2d2::{ConnectionManager, Pool},
     sql_query,
@@ -21,7 +19,9 @@ use diesel::{
 };
 use test_server::Server;
 
-pub type Manager = ConnectionManager<MysqlConnection>;
+use crate::backend::{Db, DbConnection};
+
+pub type Manager = ConnectionManager<DbConnection>;
 
 /// Enough for whatever the test does not want to wait for.
 pub const SOON: Duration = Duration::from_secs(20);
@@ -41,8 +41,8 @@ pub fn is_mysql_5_7() -> bool {
     server().version().starts_with("5.7")
 }
 
-pub fn connect() -> MysqlConnection {
-    MysqlConnection::establish(server().url()).expect("a connection to the test server")
+pub fn connect() -> DbConnection {
+    DbConnection::establish(server().url()).expect("a connection to the test server")
 }
 
 /// A pool of one: whatever a test leaves on its connection, the next checkout meets.
@@ -67,21 +67,21 @@ struct Number {
 }
 
 /// The one number that a query `SELECT … AS number` answers.
-pub fn number<C: LoadConnection<Backend = Mysql>>(conn: &mut C, query: &str) -> Option<i64> {
+pub fn number<C: LoadConnection<Backend = Db>>(conn: &mut C, query: &str) -> Option<i64> {
     sql_query(query).get_result::<Number>(conn).unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
-pub fn id<C: LoadConnection<Backend = Mysql>>(conn: &mut C) -> u64 {
+pub fn id<C: LoadConnection<Backend = Db>>(conn: &mut C) -> u64 {
     number(conn, "SELECT CONNECTION_ID() AS number").expect("a connection id") as u64
 }
 
 /// `GET_LOCK` by hand, as an application would without this crate.
-pub fn get_lock<C: LoadConnection<Backend = Mysql>>(conn: &mut C, name: &str, seconds: u32) -> Option<i64> {
+pub fn get_lock<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str, seconds: u32) -> Option<i64> {
     let query = format!("SELECT GET_LOCK(?, {seconds}) AS number");
     sql_query(query).bind::<Text, _>(name).get_result::<Number>(conn).expect("GET_LOCK").number
 }
 
-pub fn release_lock<C: LoadConnection<Backend = Mysql>>(conn: &mut C, name: &str) -> Option<i64> {
+pub fn release_lock<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str) -> Option<i64> {
     let query = "SELECT RELEASE_LOCK(?) AS number";
     sql_query(query).bind::<Text, _>(name).get_result::<Number>(conn).expect("RELEASE_LOCK").number
 }
@@ -95,7 +95,7 @@ pub fn holder(name: &str) -> Option<u64> {
 
 /// A session that holds a lock for as long as this lives.
 pub struct Elsewhere {
-    pub conn: MysqlConnection,
+    pub conn: DbConnection,
     pub id: u64,
 }
 

@@ -2,12 +2,15 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
+use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Server, galera_library};
 
 use super::{connect_to, low_port, start, stop};
-use crate::world::{connect, wait_until};
+use crate::{
+    backend::DbConnection,
+    world::{connect, wait_until},
+};
 
 /// The first node of a cluster, alone.
 pub fn first_node() -> Server {
@@ -78,7 +81,7 @@ struct Status {
     value: String,
 }
 
-fn status(conn: &mut MysqlConnection, variable: &str) -> String {
+fn status(conn: &mut DbConnection, variable: &str) -> String {
     sql_query(format!("SHOW STATUS LIKE '{variable}'")).get_result::<Status>(conn).expect("a status variable").value
 }
 

@@ -6,11 +6,14 @@ pub mod replicas;
 
 use std::{fs, io, thread};
 
-use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
+use diesel::{connection::SimpleConnection, prelude::*};
 use rustix::process::{Pid, Signal, kill_process};
 use test_server::{Product, Server, free_port};
 
-use crate::world::{SOON, fresh, get_lock, number, wait_until};
+use crate::{
+    backend::DbConnection,
+    world::{SOON, fresh, get_lock, number, wait_until},
+};
 
 /// A private server.
 pub fn start(options: &[&str]) -> Server {
@@ -27,8 +30,8 @@ pub fn side_by_side<const N: usize, T: Send>(start: impl Fn(usize) -> T + Sync) 
     })
 }
 
-pub fn connect_to(server: &Server) -> MysqlConnection {
-    MysqlConnection::establish(server.url()).expect("a connection")
+pub fn connect_to(server: &Server) -> DbConnection {
+    DbConnection::establish(server.url()).expect("a connection")
 }
 
 /// The table of sessions. (That of `world` asks the shared server, which would have to start.)
@@ -89,7 +92,7 @@ pub fn low_port() -> u16 {
 
 /// What is written on the one server arrives at the other.
 #[track_caller]
-pub fn assert_follows(one: &mut MysqlConnection, other: &mut MysqlConnection) {
+pub fn assert_follows(one: &mut DbConnection, other: &mut DbConnection) {
     let table = fresh("arrives");
     one.batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     let count = format!("SELECT COUNT(*) AS number FROM information_schema.TABLES WHERE TABLE_NAME = '{table}'");
@@ -97,7 +100,7 @@ pub fn assert_follows(one: &mut MysqlConnection, other: &mut MysqlConnection) {
 }
 
 #[track_caller]
-pub fn assert_both_grant(one: &mut MysqlConnection, other: &mut MysqlConnection) {
+pub fn assert_both_grant(one: &mut DbConnection, other: &mut DbConnection) {
     let name = fresh("both");
     assert_eq!([get_lock(one, &name, 0), get_lock(other, &name, 0)], [Some(1), Some(1)]);
 }

@@ -1,0 +1,112 @@
+//! Diesel's two backends for these servers, so that each statement is written once.
+//!
+//! Rust has no bound "for every backend". So statements and rows are bounded by both, and [`NamedLockBackend`] selects one.
+
+#[cfg(feature = "mariadb")]
+pub(crate) use diesel::mariadb::Mariadb;
+#[cfg(not(feature = "mariadb"))]
+pub(crate) use diesel::mysql::Mysql as Mariadb;
+use diesel::{
+    backend::Backend,
+    connection::LoadConnection,
+    deserialize::FromSqlRow,
+    expression::QueryMetadata,
+    mysql::{Mysql, MysqlType},
+    query_builder::{AstPass, Query, QueryFragment, QueryId, bind_collector::RawBytesBindCollector},
+    result::{Error, QueryResult},
+    row::Row,
+    serialize::ToSql,
+    sql_types::{HasSqlType, TypeMetadata},
+};
+#[cfg(feature = "async")]
+use diesel_async::AsyncConnection;
+
+/// A statement that both backends can send.
+pub trait Sql: QueryFragment<Mysql> + QueryFragment<Mariadb> + QueryId {}
+
+impl<S: QueryFragment<Mysql> + QueryFragment<Mariadb> + QueryId> Sql for S {}
+
+/// A row that both backends can read.
+pub trait FromRow<ST>: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb> {}
+
+impl<ST, R: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb>> FromRow<ST> for R {}
+
+/// `Mysql`, and with the feature `mariadb` also `Mariadb`. It is sealed by not being exported.
+#[diagnostic::on_unimplemented(
+    message = "named locks are not available on Diesel's backend `{Self}`",
+    note = "for `MariadbConnection` or `AsyncMariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
+)]
+pub trait NamedLockBackend:
+    for<'a> Backend<BindCollector<'a> = RawBytesBindCollector<Self>>
+    + TypeMetadata<TypeMetadata = MysqlType>
+    + Send
+    + Sync
+    + 'static
+{
+    fn statement<S: Sql>(statement: S) -> impl QueryFragment<Self> + QueryId;
+
+    fn bind<'b, T, V>(out: &mut AstPass<'_, 'b, Self>, value: &'b V) -> QueryResult<()>
+    where
+        V: ToSql<T, Mysql> + ToSql<T, Mariadb> + ?Sized,
+        Mysql: HasSqlType<T>,
+        Mariadb: HasSqlType<T>;
+
+    fn load<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> QueryResult<C::Cursor<'c, 'q>>
+    where
+        C: LoadConnection<Backend = Self>,
+        Q: Query + Sql + 'q,
+        Mysql: QueryMetadata<Q::SqlType>,
+        Mariadb: QueryMetadata<Q::SqlType>;
+
+    #[cfg(feature = "async")]
+    fn load_async<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> C::LoadFuture<'c, 'q>
+    where
+        C: AsyncConnection<Backend = Self>,
+        Q: Query + Sql + 'q;
+
+    fn read<'a, ST, R: FromRow<ST>>(row: &impl Row<'a, Self>) -> QueryResult<R>;
+}
+
+macro_rules! backend {
+    ($backend:ty) => {
+        impl NamedLockBackend for $backend {
+            fn statement<S: Sql>(statement: S) -> impl QueryFragment<Self> + QueryId {
+                statement
+            }
+
+            fn bind<'b, T, V>(out: &mut AstPass<'_, 'b, Self>, value: &'b V) -> QueryResult<()>
+            where
+                V: ToSql<T, Self> + ?Sized,
+                Self: HasSqlType<T>,
+            {
+                out.push_bind_param(value)
+            }
+
+            fn load<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> QueryResult<C::Cursor<'c, 'q>>
+            where
+                C: LoadConnection<Backend = Self>,
+                Q: Query + Sql + 'q,
+                Self: QueryMetadata<Q::SqlType>,
+            {
+                conn.load(query)
+            }
+
+            #[cfg(feature = "async")]
+            fn load_async<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> C::LoadFuture<'c, 'q>
+            where
+                C: AsyncConnection<Backend = Self>,
+                Q: Query + Sql + 'q,
+            {
+                conn.load(query)
+            }
+
+            fn read<'a, ST, R: FromSqlRow<ST, Self>>(row: &impl Row<'a, Self>) -> QueryResult<R> {
+                R::build_from_row(row).map_err(Error::DeserializationError)
+            }
+        }
+    };
+}
+
+backend!(Mysql);
+#[cfg(feature = "mariadb")]
+backend!(Mariadb);

@@ -1,0 +1,10 @@
+//! Diesel's backend under test: `Mysql`, or `Mariadb` with `TEST_BACKEND=mariadb`.
+
+#[cfg(mariadb_backend)]
+pub use diesel::mariadb::{Mariadb as Db, MariadbConnection as DbConnection};
+#[cfg(not(mariadb_backend))]
+pub use diesel::mysql::{Mysql as Db, MysqlConnection as DbConnection};
+#[cfg(mariadb_backend)]
+pub use diesel_async::AsyncMariadbConnection as AsyncDbConnection;
+#[cfg(all(not(mariadb_backend), feature = "all-connections"))]
+pub use diesel_async::AsyncMysqlConnection as AsyncDbConnection;
