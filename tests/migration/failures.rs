@@ -12,16 +12,7 @@ use testkit::world::*;
 
 use crate::stage::*;
 
-testkit::trials![
-    a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before,
-    a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running,
-    a_lock_lost_under_the_migrations_is_reported_with_what_they_did,
-    a_connection_without_a_database_is_refused,
-    an_open_transaction_is_refused_and_nothing_is_run,
-    a_broken_connection_is_reported_and_nothing_is_run,
-    after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again,
-];
-
+#[test]
 fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before() {
     let database = database();
     let migrations = migrations(&[
@@ -43,6 +34,7 @@ fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before(
     assert!(database.has_table("half") && !database.has_table("three"));
 }
 
+#[test]
 fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running() {
     let database = database();
     let gate = fresh("gate");
@@ -70,6 +62,7 @@ fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running(
     assert_sound(&pool, &lock_name(&database));
 }
 
+#[test]
 fn a_lock_lost_under_the_migrations_is_reported_with_what_they_did() {
     let database = database();
     let careless = migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", "DO RELEASE_ALL_LOCKS()", "")]);
@@ -81,6 +74,7 @@ fn a_lock_lost_under_the_migrations_is_reported_with_what_they_did() {
     }
 }
 
+#[test]
 fn a_connection_without_a_database_is_refused() {
     let (mut conn, gone) = (connect(), fresh("gone"));
     conn.batch_execute(&format!("CREATE DATABASE {gone}; USE {gone}; DROP DATABASE {gone}")).unwrap();
@@ -89,6 +83,7 @@ fn a_connection_without_a_database_is_refused() {
     conn.batch_execute("DO 0").unwrap();
 }
 
+#[test]
 fn an_open_transaction_is_refused_and_nothing_is_run() {
     let database = database();
     let mut conn = database.connect();
@@ -101,6 +96,7 @@ fn an_open_transaction_is_refused_and_nothing_is_run() {
     assert!(!database.has_table("one"));
 }
 
+#[test]
 fn a_broken_connection_is_reported_and_nothing_is_run() {
     let database = database();
     let mut conn = database.connect();
@@ -114,6 +110,7 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
 
 /// The harness's query waits for a row that is locked, and is killed after the server has begun its answer: run again from
 /// Diesel's statement cache, it would wait for ever with libmariadb.
+#[test]
 fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();

@@ -13,21 +13,12 @@ use testkit::world::*;
 
 use crate::stage::*;
 
-testkit::trials![
-    while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted,
-    pooled_connections_migrate_and_go_back_without_the_lock,
-    databases_on_one_server_do_not_wait_for_each_other,
-    every_name_of_a_database_gives_a_lock_and_letter_case_does_not_count,
-    a_database_has_one_lock_whatever_the_sessions_character_set,
-    another_name_can_be_given,
-    a_harness_with_output_works_under_the_lock_of_the_database,
-];
-
 #[track_caller]
 fn assert_busy<T: std::fmt::Debug>(outcome: Result<T, MigrationError>) {
     assert!(matches!(outcome, Err(MigrationError::Lock(NamedLockError::Timeout { .. }))), "{outcome:?}");
 }
 
+#[test]
 fn while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -45,6 +36,7 @@ fn while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted() {
     assert_eq!(applied(&database), ["3", "2", "1"]);
 }
 
+#[test]
 fn pooled_connections_migrate_and_go_back_without_the_lock() {
     let (database, migrations) = (database(), three_tables());
     let pool = database.pool_of_one();
@@ -53,6 +45,7 @@ fn pooled_connections_migrate_and_go_back_without_the_lock() {
     assert_sound(&pool, &lock_name(&database));
 }
 
+#[test]
 fn databases_on_one_server_do_not_wait_for_each_other() {
     let (one, other) = (database(), database());
     let _elsewhere = hold_elsewhere(&lock_name(&one));
@@ -61,6 +54,7 @@ fn databases_on_one_server_do_not_wait_for_each_other() {
 }
 
 /// MySQL manual, "Identifier Length Limits": at most 64 characters.
+#[test]
 fn every_name_of_a_database_gives_a_lock_and_letter_case_does_not_count() {
     let plain = fresh("case");
     let long = database_named(format!("{plain}_{}", "l".repeat(63 - plain.len())));
@@ -72,6 +66,7 @@ fn every_name_of_a_database_gives_a_lock_and_letter_case_does_not_count() {
     assert_ne!(lock_name(&lower), lock_name(&long));
 }
 
+#[test]
 fn a_database_has_one_lock_whatever_the_sessions_character_set() {
     let database = database_named(fresh("é店"));
     let mut conn = connect();
@@ -85,6 +80,7 @@ fn a_database_has_one_lock_whatever_the_sessions_character_set() {
     assert_eq!(texts(ran), ["1", "2", "3"]);
 }
 
+#[test]
 fn another_name_can_be_given() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -102,6 +98,7 @@ fn another_name_can_be_given() {
     assert_busy(lock.run(&mut conn, |conn| migration::revert_last(conn, source(&migrations))));
 }
 
+#[test]
 fn a_harness_with_output_works_under_the_lock_of_the_database() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();

@@ -11,23 +11,3 @@ mod stage;
 mod startup;
 mod tenants;
 mod upgrade;
-
-use libtest_mimic::Arguments;
-
-fn main() {
-    if let Some(arguments) = testkit::child::arguments() {
-        return process::main(&arguments);
-    }
-    let trials = [
-        race::trials(),
-        failures::trials(),
-        locks::trials(),
-        revert::trials(),
-        sets::trials(),
-        sessions::trials(),
-        startup::trials(),
-        tenants::trials(),
-        upgrade::trials(),
-    ];
-    libtest_mimic::run(&Arguments::from_args(), trials.into_iter().flatten().collect()).exit();
-}

@@ -9,10 +9,22 @@ use testkit::{
     world::{PATIENCE, id},
 };
 
-use crate::stage::{Database, texts};
+use crate::stage::{Database, database, texts, three_tables};
+
+/// This test is also the entry point of the child processes.
+#[test]
+fn a_process_alone_runs_every_migration() {
+    if let Some(arguments) = child::arguments() {
+        return migrate(&arguments);
+    }
+    let (database, migrations) = (database(), three_tables());
+    let mut process = Process::start(&database, &migrations);
+    process.go();
+    assert_eq!(process.outcome(), "ran 1 2 3");
+}
 
 /// In a child: prints the connection's id, waits until it may continue, migrates, and prints the outcome.
-pub fn main(arguments: &[String]) {
+fn migrate(arguments: &[String]) {
     let mut conn = MysqlConnection::establish(&arguments[0]).expect("a connection");
     let source = FileBasedMigrations::from_path(&arguments[1]).expect("a folder of migrations");
     child::say(id(&mut conn));
@@ -33,7 +45,10 @@ impl Process {
     /// Starts it, and waits until it is connected.
     pub fn start(database: &Database, migrations: &TempDir) -> Self {
         let folder = migrations.path().to_str().expect("a plain path");
-        let mut child = Child::start(&[&database.url, folder], &[]);
+        let mut child = Child::start(
+            &[&database.url, folder],
+            &["--exact", "process::a_process_alone_runs_every_migration", "--nocapture"],
+        );
         let connection_id = child.hear().parse().expect("its connection id");
         Self { connection_id, child }
     }

@@ -9,13 +9,6 @@ use testkit::world::{SOON, assert_free, hold_elsewhere, holder, is_mysql, wait_u
 
 use crate::{process::Process, stage::*};
 
-testkit::trials![
-    of_six_processes_that_race_on_an_empty_database_one_runs_each_migration,
-    if_one_is_killed_in_the_middle_of_a_migration_the_others_name_the_version,
-    what_a_killed_process_has_begun_another_finishes_if_it_can_run_twice,
-    what_is_pending_is_found_out_inside_the_lock,
-];
-
 const PROCESSES: usize = 6;
 
 fn start_all(database: &Database, migrations: &TempDir) -> Vec<Process> {
@@ -31,6 +24,7 @@ fn take_holder(processes: &mut Vec<Process>, lock_name: &str) -> Process {
     processes.remove(index)
 }
 
+#[test]
 fn of_six_processes_that_race_on_an_empty_database_one_runs_each_migration() {
     for _ in 0..3 {
         let (database, migrations) = (database(), three_tables());
@@ -52,6 +46,7 @@ fn with_gate(gate: &str, first: &str, last: &str) -> TempDir {
     ])
 }
 
+#[test]
 fn if_one_is_killed_in_the_middle_of_a_migration_the_others_name_the_version() {
     let database = database();
     let gate = format!("{}_gate", database.name);
@@ -76,6 +71,7 @@ fn if_one_is_killed_in_the_middle_of_a_migration_the_others_name_the_version() {
     assert_eq!(texts(ran), ["2", "3"]);
 }
 
+#[test]
 fn what_a_killed_process_has_begun_another_finishes_if_it_can_run_twice() {
     let database = database();
     let gate = format!("{}_gate", database.name);
@@ -92,6 +88,7 @@ fn what_a_killed_process_has_begun_another_finishes_if_it_can_run_twice() {
     assert_eq!(outcomes, ["ran", "ran", "ran", "ran", "ran 2 3"]);
 }
 
+#[test]
 fn what_is_pending_is_found_out_inside_the_lock() {
     let (database, migrations) = (database(), three_tables());
     let elsewhere = hold_elsewhere(&lock_name(&database));

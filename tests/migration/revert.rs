@@ -7,16 +7,7 @@ use testkit::world::*;
 
 use crate::stage::*;
 
-testkit::trials![
-    the_last_migration_is_reverted_and_its_version_returned,
-    all_migrations_are_reverted_newest_first,
-    the_last_migration_is_done_again,
-    a_revert_that_fails_is_reported_with_its_version_and_what_was_done_before,
-    a_redo_that_can_not_run_again_tells_that_it_has_reverted,
-    if_a_version_is_unknown_none_is_reverted,
-    if_none_is_applied_none_is_reverted,
-];
-
+#[test]
 fn the_last_migration_is_reverted_and_its_version_returned() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -28,6 +19,7 @@ fn the_last_migration_is_reverted_and_its_version_returned() {
     assert_free(&lock_name(&database));
 }
 
+#[test]
 fn all_migrations_are_reverted_newest_first() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -39,6 +31,7 @@ fn all_migrations_are_reverted_newest_first() {
     assert_eq!(conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap(), []);
 }
 
+#[test]
 fn the_last_migration_is_done_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -51,6 +44,7 @@ fn the_last_migration_is_done_again() {
     assert_free(&lock_name(&database));
 }
 
+#[test]
 fn a_revert_that_fails_is_reported_with_its_version_and_what_was_done_before() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -65,6 +59,7 @@ fn a_revert_that_fails_is_reported_with_its_version_and_what_was_done_before() {
     assert_free(&lock_name(&database));
 }
 
+#[test]
 fn a_redo_that_can_not_run_again_tells_that_it_has_reverted() {
     let database = database();
     let migrations = migrations(&[("1_one", "CREATE TABLE one (id INT)", "SELECT 1")]);
@@ -79,6 +74,7 @@ fn a_redo_that_can_not_run_again_tells_that_it_has_reverted() {
     assert!(applied(&database).is_empty());
 }
 
+#[test]
 fn if_a_version_is_unknown_none_is_reverted() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
@@ -92,6 +88,7 @@ fn if_a_version_is_unknown_none_is_reverted() {
     assert_eq!(applied(&database), ["3", "2", "1"]);
 }
 
+#[test]
 fn if_none_is_applied_none_is_reverted() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();

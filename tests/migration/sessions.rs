@@ -26,21 +26,9 @@ use testkit::{striking::Striking, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    a_batch_into_which_kill_query_strikes_ends_and_frees_the_lock,
-    a_statement_that_runs_for_longer_than_the_bound_is_not_touched,
-    the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it,
-    the_pool_closes_a_connection_on_which_migrations_ran_or_were_reverted,
-    the_section_around_migrations_is_ok,
-    the_pool_keeps_a_connection_on_which_there_was_nothing_to_run,
-    the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked,
-    a_plain_connection_is_marked_after_a_failure_only,
-    migrations_outside_of_transactions_are_recorded_without_autocommit,
-    migrations_run_however_often_a_statement_of_this_crate_is_struck,
-];
-
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait for an
 /// answer that never comes, while the server waits for the next statement.
+#[test]
 fn a_batch_into_which_kill_query_strikes_ends_and_frees_the_lock() {
     const SIDE_BY_SIDE: u64 = 6;
     const ROUNDS: u64 = 8;
@@ -106,6 +94,7 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     (outcome.map(texts), took)
 }
 
+#[test]
 fn a_statement_that_runs_for_longer_than_the_bound_is_not_touched() {
     let database = database();
     let longer = format!("CREATE TABLE slow AS SELECT SLEEP({}) AS slept", migration::IDLE_LIMIT.as_secs() + 2);
@@ -115,6 +104,7 @@ fn a_statement_that_runs_for_longer_than_the_bound_is_not_touched() {
 }
 
 /// MySQL's default is 8 hours, too.
+#[test]
 fn the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it() {
     let database = database();
     let migrations = migrations(&[("1_bound", "CREATE TABLE bound AS SELECT @@wait_timeout AS seconds", "")]);
@@ -129,6 +119,7 @@ fn the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it(
 
 const LEAVES_AUTOCOMMIT_OFF: &str = "SET autocommit = 0; CREATE TABLE t (id INT)";
 
+#[test]
 fn the_pool_closes_a_connection_on_which_migrations_ran_or_were_reverted() {
     let database = database();
     let pool = database.pool_of_one();
@@ -146,6 +137,7 @@ fn the_pool_closes_a_connection_on_which_migrations_ran_or_were_reverted() {
 }
 
 /// Although its connection is marked, and Diesel can't tell whether a transaction is open.
+#[test]
 fn the_section_around_migrations_is_ok() {
     let (database, migrations, name) = (database(), three_tables(), fresh("around"));
     let pool = database.pool_of_one();
@@ -157,6 +149,7 @@ fn the_section_around_migrations_is_ok() {
     assert_ne!(id(&mut pool.get().unwrap()), before);
 }
 
+#[test]
 fn the_pool_keeps_a_connection_on_which_there_was_nothing_to_run() {
     let (database, migrations) = (database(), three_tables());
     database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
@@ -211,6 +204,7 @@ impl std::fmt::Display for Panicking {
 }
 
 /// With a table that stays locked as long as its session lives.
+#[test]
 fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     let database = database();
     let pool = database.pool_of_one();
@@ -240,6 +234,7 @@ fn is_marked(conn: &mut MysqlConnection) -> bool {
     AnsiTransactionManager::is_broken_transaction_manager(conn)
 }
 
+#[test]
 fn a_plain_connection_is_marked_after_a_failure_only() {
     let database = database();
     let mut conn = database.connect();
@@ -254,6 +249,7 @@ fn a_plain_connection_is_marked_after_a_failure_only() {
     assert!(is_marked(&mut conn));
 }
 
+#[test]
 fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
     let database = database();
     let folder = migrations(&[
@@ -280,6 +276,7 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
     assert_eq!(applied(&database), ["1"]);
 }
 
+#[test]
 fn migrations_run_however_often_a_statement_of_this_crate_is_struck() {
     for (statement, times) in ["DATABASE()", "COMMIT AND NO CHAIN"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t))) {
         let (database, migrations) = (database(), three_tables());

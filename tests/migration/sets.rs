@@ -11,13 +11,6 @@ use testkit::world::*;
 
 use crate::stage::*;
 
-testkit::trials![
-    the_crates_migrations_run_beside_those_of_an_application,
-    both_sets_as_one_are_run_and_reverted,
-    the_last_migration_of_an_application_is_reverted_and_done_again_by_its_own_set_alone,
-    versions_of_the_crate_can_not_be_those_of_an_application_and_sort_before_them,
-];
-
 struct All(FileBasedMigrations);
 
 impl MigrationSource<Mysql> for All {
@@ -32,6 +25,7 @@ fn ours() -> Vec<Box<dyn Migration<Mysql>>> {
     MIGRATIONS.migrations().unwrap()
 }
 
+#[test]
 fn the_crates_migrations_run_beside_those_of_an_application() {
     let (database, theirs) = (database(), three_tables());
     let mut conn = database.connect();
@@ -47,6 +41,7 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
     assert!(database.has_table("named_lock_fences"));
 }
 
+#[test]
 fn both_sets_as_one_are_run_and_reverted() {
     let (database, theirs) = (database(), three_tables());
     let mut conn = database.connect();
@@ -58,6 +53,7 @@ fn both_sets_as_one_are_run_and_reverted() {
 }
 
 /// As `diesel migration revert` and `redo` do it, and as this crate does.
+#[test]
 fn the_last_migration_of_an_application_is_reverted_and_done_again_by_its_own_set_alone() {
     let migrations = || migrations(&[("2026-11-01-090000_one", "CREATE TABLE one (id INT)", "DROP TABLE one")]);
     for is_first in [true, false] {
@@ -76,6 +72,7 @@ fn the_last_migration_of_an_application_is_reverted_and_done_again_by_its_own_se
 }
 
 /// Those of Diesel's command line tool are dates: digits only.
+#[test]
 fn versions_of_the_crate_can_not_be_those_of_an_application_and_sort_before_them() {
     for migration in ours() {
         let version = migration.name().version().to_string();

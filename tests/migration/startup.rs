@@ -12,15 +12,6 @@ use testkit::{formats::*, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed,
-    one_async_wrapper_runs_both_sets_in_any_order,
-    an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded,
-    the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was,
-    no_migration_follows_a_failed_one_on_its_connection,
-    a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another,
-];
-
 fn wrapper(database: &Database) -> AsyncConnectionWrapper<AsyncMysqlConnection> {
     AsyncConnectionWrapper::establish(&database.tcp_url()).unwrap()
 }
@@ -35,6 +26,7 @@ fn run_both(conn: &mut impl MigrationExt, is_crate_first: bool) {
     }
 }
 
+#[test]
 fn one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed() {
     for is_crate_first in [true, false] {
         let database = database_of(FIRST_RELEASE);
@@ -45,6 +37,7 @@ fn one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed() {
     }
 }
 
+#[test]
 fn one_async_wrapper_runs_both_sets_in_any_order() {
     for is_crate_first in [true, false] {
         let database = database_of(FIRST_RELEASE);
@@ -53,6 +46,7 @@ fn one_async_wrapper_runs_both_sets_in_any_order() {
     }
 }
 
+#[test]
 fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
     let database = database_of(FIRST_RELEASE);
     let mut old = database.connect();
@@ -63,6 +57,7 @@ fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
     assert_eq!(wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 1);
 }
 
+#[test]
 fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
     let database = database_of(FIRST_RELEASE);
     let mut conn = database.pool_of_one().get().unwrap();
@@ -72,6 +67,7 @@ fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
     assert_eq!(conn.transaction(|conn| QueryResult::Ok(number(conn, timeout))), Ok(Some(77)));
 }
 
+#[test]
 fn no_migration_follows_a_failed_one_on_its_connection() {
     let database = database();
     let mut conn = database.pool_of_one().get().unwrap();
@@ -82,6 +78,7 @@ fn no_migration_follows_a_failed_one_on_its_connection() {
     assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
 }
 
+#[test]
 fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
     let (database, theirs) = (database(), three_tables());
     database.connect().run_pending_migrations_locked(source(&theirs), SOON).unwrap();

@@ -16,11 +16,7 @@ use testkit::{striking::Striking, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    migrations_jobs_and_tokens_are_those_of_the_current_database,
-    the_statement_cache_stays_on_or_off_after_a_failed_statement,
-];
-
+#[test]
 fn migrations_jobs_and_tokens_are_those_of_the_current_database() {
     serve_three_tenants(&mut connect());
     serve_three_tenants(&mut AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(server().tcp_url()).unwrap());
@@ -50,6 +46,7 @@ fn serve_three_tenants(conn: &mut impl MigrationExt) {
 
 diesel::table! { goods { id -> Integer } }
 
+#[test]
 fn the_statement_cache_stays_on_or_off_after_a_failed_statement() {
     let tenants = [database(), database()];
     tenants[0].connect().batch_execute("CREATE TABLE goods (id INT)").unwrap();

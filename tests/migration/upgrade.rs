@@ -14,20 +14,6 @@ use testkit::{formats::*, world::*};
 
 use crate::stage::*;
 
-testkit::trials![
-    an_upgrade_keeps_every_row_of_each_release,
-    tables_that_were_made_by_hand_are_adopted,
-    the_sql_of_the_upgrade_guide_works_and_migrations_can_follow,
-    an_application_that_dropped_the_unused_fence_table_still_starts,
-    a_check_on_the_first_format_names_the_fix,
-    an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated,
-    a_failed_copy_of_old_sql_is_not_advised_to_be_undone,
-    everything_is_reverted_with_or_without_an_upgrade,
-    the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_application,
-    an_old_process_finds_nothing_pending_after_the_upgrade,
-    lock_names_and_their_order_are_those_of_every_release,
-];
-
 /// Issues a token of `report`, checks it, and returns it.
 fn checked_token(database: &Database) -> Result<u64, FenceError> {
     database.connect().with_named_lock("report", PATIENCE, |conn| {
@@ -50,6 +36,7 @@ fn run_sql_of(page: &str, conn: &mut MysqlConnection) {
     conn.batch_execute(rest.split_once("```").expect("its end").0).unwrap();
 }
 
+#[test]
 fn an_upgrade_keeps_every_row_of_each_release() {
     for release in RELEASES {
         for upgrade in [upgrade, upgrade_by_copied_folders] {
@@ -67,6 +54,7 @@ fn an_upgrade_keeps_every_row_of_each_release() {
     }
 }
 
+#[test]
 fn tables_that_were_made_by_hand_are_adopted() {
     for release in RELEASES {
         let database = database_of(release);
@@ -83,6 +71,7 @@ fn tables_that_were_made_by_hand_are_adopted() {
     assert_eq!(checked_token(&database).unwrap(), 2);
 }
 
+#[test]
 fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
     let database = database_of(FIRST_RELEASE);
     run_sql_of(include_str!("../../docs/upgrading.md"), &mut database.connect());
@@ -91,6 +80,7 @@ fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
     assert_eq!(checked_token(&database).unwrap(), 5);
 }
 
+#[test]
 fn an_application_that_dropped_the_unused_fence_table_still_starts() {
     let database = database_of("915f84b");
     database.connect().batch_execute("DROP TABLE named_lock_fences").unwrap();
@@ -98,12 +88,14 @@ fn an_application_that_dropped_the_unused_fence_table_still_starts() {
     assert_eq!(applied(&database).len(), 3);
 }
 
+#[test]
 fn a_check_on_the_first_format_names_the_fix() {
     let error = checked_token(&database_of(FIRST_RELEASE)).unwrap_err();
     assert!(matches!(error, FenceError::OutdatedTable { .. }), "{error:?}");
     assert!(error.to_string().contains("migration::MIGRATIONS"), "{error}");
 }
 
+#[test]
 fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
     let database = database_of(FIRST_RELEASE);
     let (mut old, mut new) = (database.connect(), database.connect());
@@ -117,6 +109,7 @@ fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
     assert_eq!(checked_token(&database).unwrap(), 4);
 }
 
+#[test]
 fn a_failed_copy_of_old_sql_is_not_advised_to_be_undone() {
     let database = database_of(FIRST_RELEASE);
     let copy = migrations(&[("1_locks", "CREATE TABLE named_lock_fences (name INT)", "")]);
@@ -124,6 +117,7 @@ fn a_failed_copy_of_old_sql_is_not_advised_to_be_undone() {
     assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
 }
 
+#[test]
 fn everything_is_reverted_with_or_without_an_upgrade() {
     for release in RELEASES {
         for is_upgraded in [false, true] {
@@ -141,6 +135,7 @@ fn everything_is_reverted_with_or_without_an_upgrade() {
     }
 }
 
+#[test]
 fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_application() {
     let (database, theirs) = (database_of(FIRST_RELEASE), migrations(&[("2026-01-01-000000_one", "DO 1", "DO 1")]));
     let mut conn = database.connect();
@@ -150,6 +145,7 @@ fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_applic
 }
 
 /// `tests/install/run` also runs the old releases themselves.
+#[test]
 fn an_old_process_finds_nothing_pending_after_the_upgrade() {
     for release in RELEASES {
         let database = database_of(release);
@@ -159,6 +155,7 @@ fn an_old_process_finds_nothing_pending_after_the_upgrade() {
 }
 
 /// Processes of two releases exclude each other only if they agree on these.
+#[test]
 fn lock_names_and_their_order_are_those_of_every_release() {
     let hashed = LockName::hashed("diesel-migrations:shop");
     assert_eq!(hashed, "diesel-migrations:shop#2fbd3c597539c6aae67fc62ae8f724b2");
