@@ -52,8 +52,8 @@ pub mod job {
     //! Jobs on async connections. [`crate::job`] says what they are, and has the same options, ledger and errors.
 
     pub use crate::job::{
-        JobError, JobOutcome, JobState, JobStatus, LedgerEntry, LedgerError,
-        nonblocking::{SingletonJob, read_ledger},
+        JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, LedgerError,
+        nonblocking::{AsyncJobWork, SingletonJob, read_ledger, server_time},
     };
 }
 

@@ -136,7 +136,8 @@ pub enum NamedLockError {
     /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections can be tested.
     #[error(
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data \
-         may be older than the lock: acquire the lock first, and begin inside its closure"
+         may be older than the lock: acquire the lock first, and begin inside its closure; in a test, replace \
+         `test_transaction` by `begin_test_transaction`"
     )]
     #[non_exhaustive]
     OpenTransaction {

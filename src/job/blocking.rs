@@ -1,50 +1,195 @@
-//! A run on a blocking connection, from the question whether it is due to the end in the ledger.
+//! Jobs on blocking connections.
 
 use std::{
     fmt::Display,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::{Duration, SystemTime},
 };
 
+use diesel::result::QueryResult;
+
 use super::{
-    error::JobError,
-    outcome::JobOutcome,
-    protocol::{Due, Look, not_run, text_of_panic},
+    error::{JobError, LedgerError},
+    ledger,
+    outcome::{JobOutcome, JobRun, JobStatus, LedgerEntry},
+    protocol::{Skip, Started, UNRECORDED, text_of_panic},
     singleton::SingletonJob,
+    status,
 };
 use crate::{
     driver::{
         blocking::{Blocking, ready},
         status::AnyConnection,
     },
-    lock::blocking::section::{self, HeldLock},
+    lock::{
+        blocking::{
+            keep_alive::keep_alive_while,
+            section::{self, HeldLock},
+        },
+        watch::Watch,
+    },
+    name::names::Names,
+    section::acquire::Request,
 };
 
 impl SingletonJob {
-    pub(super) fn run_if_due<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait, unless [told to](Self::wait_for_lock).
+    ///
+    /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of `work` is recorded as
+    /// text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is returned unchanged. A panic is recorded, and then
+    /// resumed. A transaction that the closure leaves open is rolled back before the end is recorded. For raw SQL, see
+    /// [transactions by raw SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
+    ///
+    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work` and of its error.
+    ///
+    /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check is certain to say
+    /// "no": the last run has ended, and the ledger is read as it is committed now. So asking often is cheap.
+    ///
+    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two. A lock per key
+    /// adds five to a run.
+    ///
+    /// A statement of the ledger that `KILL QUERY` strikes is repeated, up to 20 times. No statement does harm if it is executed twice.
+    ///
+    /// ```no_run
+    /// # use diesel::{MysqlConnection, prelude::*};
+    /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+    /// # fn invoices(conn: &mut MysqlConnection, today: &str) -> Result<(), JobError> {
+    /// let job = SingletonJob::new("shop:daily-invoices")?.once_for(today).lock_per_key();
+    /// let outcome = job.run(conn, |conn| {
+    ///     let rows = diesel::sql_query("INSERT INTO invoices SELECT * FROM orders").execute(conn)?;
+    ///     Ok::<_, JobError>(rows)
+    /// })?;
+    /// match outcome {
+    ///     JobOutcome::Ran(rows) => println!("{rows} invoices"),
+    ///     JobOutcome::Busy(holder) => println!("being done: {holder:?}"),
+    ///     JobOutcome::NotDue { .. } => println!("done already"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`. Otherwise returns a
+    /// [`JobError`], converted by `E::from`. Its documentation says for which variants the closure has run.
+    pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,
         E: From<JobError> + Display,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        let autocommits = match ready(self.look::<Blocking, C>(conn))? {
-            Look::NotDue(next) => return Ok(JobOutcome::NotDue { next }),
-            Look::Unclear { autocommits } => autocommits,
+        self.run_with(conn, |conn, _| work(conn))
+    }
+
+    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt.
+    ///
+    /// [The guide](crate::docs::jobs#keys) has an example.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_with<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
+    where
+        C: AnyConnection,
+        E: From<JobError> + Display,
+        F: FnOnce(&mut C, JobRun) -> Result<T, E>,
+    {
+        let autocommits = match ready(self.precheck::<Blocking, C>(conn)) {
+            Ok(autocommits) => autocommits,
+            Err(skip) => return skip.outcome(),
         };
-        let request = self.lock.request().map_err(JobError::from)?;
-        let mut held_lock = match section::begin(conn, self.lock.locks().clone(), request) {
+        let mut held_lock = match acquire(self, conn, self.run_lock()?) {
             Ok(held_lock) => held_lock,
-            Err((conn, error)) => return Ok(not_run(section::with_holder(error, conn))?),
+            Err(skip) => return skip.outcome(),
         };
-        // Nothing else would, if the end can't be recorded.
+        // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
         held_lock.roll_back_raw(self.has_ledger());
-        let ran = self.run_begun(&mut held_lock, autocommits, work);
+        let ran = self.run_locked(&mut held_lock, autocommits, work);
         held_lock.roll_back_raw(self.has_ledger() && ran.is_err());
         let section = held_lock.finish(ran).1;
         self.released(section.value, section.error)
     }
 
-    /// Inside the section over the job's lock.
-    fn run_begun<C, T, E, F>(
+    /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take any time.
+    ///
+    /// The thread pings `conn` at least once a second, so `work` needs another connection for its queries. Its [`Watch`] reports a loss
+    /// once a ping has failed, or none was answered within the [idle limit](Self::idle_limit). Another host may then be running the job.
+    /// Nothing stops `work`, so check the watch between steps. [The guide](crate::docs::jobs) opens with an example.
+    ///
+    /// In a network partition, the call returns only when the last ping does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run). After a loss, that is [`Lost`](crate::NamedLockError::Lost) even if `work` returns `Ok`.
+    pub fn run_kept_alive<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
+    where
+        C: AnyConnection + Send,
+        E: From<JobError> + Display,
+        F: FnOnce(&Watch, JobRun) -> Result<T, E>,
+    {
+        self.run_with(conn, |conn, run| {
+            let (watch, interval) = ready(self.watch::<Blocking, C>(conn))?;
+            keep_alive_while(conn, interval, watch, |watch| work(watch, run))
+        })
+    }
+
+    /// Returns the job's last run, from the ledger. `None` if it never ran.
+    ///
+    /// If the job has a [key](Self::once_for), that is the last run for this key. The other options don't matter.
+    ///
+    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
+    /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
+    /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Ask the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
+    /// there.
+    ///
+    /// ```no_run
+    /// # use diesel::MysqlConnection;
+    /// # use diesel_named_lock::job::{JobError, JobState, SingletonJob};
+    /// fn health(conn: &mut MysqlConnection) -> Result<String, JobError> {
+    ///     let Some(last) = SingletonJob::new("shop:nightly-report")?.status(conn)? else { return Ok("never ran".into()) };
+    ///     let by = format!("process {} on {}", last.process_id, last.host);
+    ///     Ok(match last.state {
+    ///         JobState::Running => format!("running since {:?}, by {by}", last.started),
+    ///         JobState::Failed { ended, error, .. } => format!("failed at {ended:?}, by {by}: {error}"),
+    ///         state => format!("{state:?}, by {by}"),
+    ///     })
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::NoLedger`] or [`JobError::Ledger`], or the errors of invalid options.
+    pub fn status<C: AnyConnection>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
+        ready(self.last_run::<Blocking, C>(conn))
+    }
+
+    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. Its status stays as it is.
+    ///
+    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of older releases ignore the change.
+    /// Like a run, this commits what raw SQL has left uncommitted.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status), [`JobError::OutdatedLedger`], or
+    /// [`OpenTransaction`](crate::NamedLockError::OpenTransaction) inside a transaction.
+    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> Result<(), JobError> {
+        ready(self.waive_last_run::<Blocking, C>(conn))
+    }
+
+    /// Removes all keys of the job whose last run ended more than `age` ago, and returns their number. **A removed key is due again.**
+    ///
+    /// An abandoned run counts from its start, and a running key stays. Keys are removed and committed 500 at a time, so that other runs
+    /// are not held up. Needs the `DELETE` privilege. Like a run, this commits what raw SQL has left uncommitted.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status), or [`OpenTransaction`](crate::NamedLockError::OpenTransaction) inside a
+    /// transaction. Some keys may have been removed by then.
+    pub fn remove_keys_older_than<C: AnyConnection>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
+        ready(self.remove_keys::<Blocking, C>(conn, age))
+    }
+
+    fn run_locked<C, T, E, F>(
         &self,
         held_lock: &mut HeldLock<&mut C>,
         autocommits: bool,
@@ -53,23 +198,76 @@ impl SingletonJob {
     where
         C: AnyConnection,
         E: From<JobError> + Display,
-        F: FnOnce(&mut C) -> Result<T, E>,
+        F: FnOnce(&mut C, JobRun) -> Result<T, E>,
     {
         if !self.has_ledger() {
-            return work(held_lock.conn()).map(JobOutcome::Ran);
+            return work(held_lock.conn(), UNRECORDED).map(JobOutcome::Ran);
         }
-        let past = match ready(self.due::<Blocking, C>(held_lock.conn(), autocommits))? {
-            Due::Now(past) => past,
-            Due::At(next) => return Ok(JobOutcome::NotDue { next }),
+        let started = match start(self, held_lock.conn(), autocommits) {
+            Ok(started) => started,
+            Err(skip) => return skip.outcome(),
         };
-        let start = |conn: &mut C| ready(self.start::<Blocking, C>(conn, &past));
-        let run = || held_lock.inside().run(|conn| start(conn).map(|()| work(conn)));
+        let run = || held_lock.inside().run(|conn| work(conn, started.run.clone()));
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(section) => ready(self.end::<Blocking, C, T, E>(held_lock.conn(), section.value?, section.error)),
+            Ok(section) => {
+                ready(self.end::<Blocking, C, T, E>(held_lock.conn(), &started, section.value, section.error))
+            }
             Err(panic) => {
-                ready(self.fail::<Blocking, C>(held_lock.conn(), text_of_panic(&*panic)));
+                ready(self.fail::<Blocking, C>(held_lock.conn(), &started, text_of_panic(&*panic)));
                 resume_unwind(panic);
             }
         }
     }
+}
+
+fn acquire<'c, C: AnyConnection>(
+    job: &SingletonJob,
+    conn: &'c mut C,
+    (names, request): (Names, Request),
+) -> Result<HeldLock<&'c mut C>, Skip> {
+    section::begin(conn, names, request).map_err(|(conn, error)| {
+        let error = section::with_holder(error, conn);
+        ready(job.not_acquired::<Blocking, C>(conn, error))
+    })
+}
+
+fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
+    let start = |conn: &mut C| ready(job.start::<Blocking, C>(conn, autocommits));
+    if job.has_key_lock { job.started(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
+}
+
+/// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by job, and that of
+/// the job comes before those of its keys. For one job, use [`SingletonJob::status`].
+///
+/// Two round trips, and up to six for each run that has not ended. This is no snapshot: a run may end while the next one is looked up. Inside a
+/// transaction, which any read begins in a session without autocommit, a run that has ended may look abandoned: commit first.
+///
+/// ```no_run
+/// # use diesel::MysqlConnection;
+/// use diesel_named_lock::job::{JobState, LedgerError, read_ledger};
+///
+/// # fn show(conn: &mut MysqlConnection) -> Result<(), LedgerError> {
+/// for entry in read_ledger(conn)? {
+///     if let JobState::Failed { error, .. } = &entry.status.state {
+///         println!("{} failed: {error}", entry.job);
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not answer.
+pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
+    ready(status::read_all::<Blocking, C>(conn))
+}
+
+/// Returns the time by the server's clock, to compare with the times of a [`JobStatus`].
+///
+/// # Errors
+///
+/// Returns an error if the server does not answer.
+pub fn server_time<C: AnyConnection>(conn: &mut C) -> QueryResult<SystemTime> {
+    ready(ledger::server_time::<Blocking, C>(conn))
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::period::Periods;
+
 /// The options of a job for the time between two runs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Policy {
@@ -10,6 +12,11 @@ pub(super) struct Policy {
     /// From the start of a run that never ended.
     pub(super) abandoned_after: Duration,
     pub(super) no_retry_after_failure: bool,
+    pub(super) period: Option<Duration>,
+    pub(super) offset: Option<Duration>,
+    /// The first and the longest delay after a failure.
+    pub(super) backoff: Option<(Duration, Duration)>,
+    pub(super) max_attempts: Option<u32>,
 }
 
 /// How a run ended.
@@ -27,7 +34,10 @@ pub(super) struct Past {
     pub(super) started: SystemTime,
     /// The same. If the clock was set back since: when a later attempt first saw that.
     pub(super) counts_from: SystemTime,
+    /// Zero if it never ended.
+    pub(super) took: Duration,
     pub(super) end: End,
+    pub(super) attempt: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,10 +47,37 @@ pub(super) enum Verdict {
     NotDue(Option<SystemTime>),
 }
 
+impl Past {
+    /// Returns the time `wait` after its start.
+    fn after(self, now: SystemTime, wait: Duration) -> SystemTime {
+        // A run can't have started in the future: the clock was set back, and by this clock the run started now at the latest. But
+        // if the clock is put right before the time is over, the run's start counts.
+        let set_back = self.counts_from.min(now) + wait;
+        if now < self.started && set_back < self.started { set_back } else { self.started + wait }
+    }
+
+    /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in [`after`](Self::after).
+    fn period_end(self, now: SystemTime, periods: Periods) -> Option<SystemTime> {
+        let (own, current) = (periods.at(self.started), periods.at(now));
+        let set_back = periods.at(self.counts_from.min(now)).end;
+        let end = if current.start < own.start && set_back < own.start { set_back } else { own.end };
+        (current.start < end).then_some(end)
+    }
+}
+
 impl Policy {
+    pub(super) fn periods(&self) -> Option<Periods> {
+        self.period.map(|length| Periods { length, offset: self.offset.unwrap_or_default() })
+    }
+
+    pub(super) fn limits_retries(&self) -> bool {
+        self.backoff.is_some() || self.max_attempts.is_some()
+    }
+
     /// `last` is the last run of the job for any key, `same` the last run for the key that is asked for, if any.
     pub(super) fn verdict(&self, now: SystemTime, last: Option<Past>, same: Option<Past>) -> Verdict {
-        let last = self.interval.and_then(|interval| last.map(|past| self.free(now, past, Some(interval))));
+        let last =
+            last.filter(|_| self.interval.or(self.period).is_some()).map(|past| self.free(now, past, self.interval));
         let same = same.map(|past| self.free(now, past, None));
         match [last, same].into_iter().flatten().collect::<Option<Vec<_>>>() {
             None => Verdict::NotDue(None),
@@ -53,17 +90,29 @@ impl Policy {
 
     /// Returns when the slot of a run is free again. `None` means never.
     fn free(&self, now: SystemTime, past: Past, slot: Option<Duration>) -> Option<SystemTime> {
-        let wait = match past.end {
-            End::Abandoned => Some(self.abandoned_after),
-            End::Failed if !self.no_retry_after_failure => Some(Duration::ZERO),
-            End::Failed | End::Succeeded => slot,
-        };
-        wait.map(|wait| {
-            // A run can't have started in the future: the clock was set back, and by this clock the run started now at the latest. But
-            // if the clock is put right before the time is over, the run's start counts.
-            let set_back = past.counts_from.min(now) + wait;
-            if now < past.started && set_back < past.started { set_back } else { past.started + wait }
-        })
+        let next = self.retry_delay(past).or(slot).map(|wait| past.after(now, wait));
+        let next_period = self.periods().map(|periods| past.period_end(now, periods).unwrap_or(now));
+        next.into_iter().chain(next_period).min()
+    }
+
+    /// Returns the time from the start of a run to its retry, or `None` if it gets no retry.
+    fn retry_delay(&self, past: Past) -> Option<Duration> {
+        let backoff = self.backoff.map_or(Duration::ZERO, |(first, max)| {
+            let doubled = (1..past.attempt.min(100)).fold(first, |delay, _| max.min(2 * delay));
+            past.took + doubled
+        });
+        match past.end {
+            _ if self.max_attempts.is_some_and(|max| past.attempt >= max.into()) => None,
+            End::Abandoned => Some(backoff.max(self.abandoned_after)),
+            End::Failed if !self.no_retry_after_failure => Some(backoff),
+            End::Failed | End::Succeeded => None,
+        }
+    }
+
+    /// Returns the number of the attempt that follows `past` now.
+    pub(super) fn next_attempt(&self, now: SystemTime, past: Past) -> u64 {
+        let is_same_period = self.periods().is_none_or(|periods| past.period_end(now, periods).is_some());
+        if is_same_period && self.retry_delay(past).is_some() { past.attempt.saturating_add(1) } else { 1 }
     }
 }
 
@@ -73,13 +122,15 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
     const NOW: SystemTime = SystemTime::UNIX_EPOCH;
+    const SUCCESS: Past =
+        Past { started: NOW, counts_from: NOW, took: Duration::ZERO, end: End::Succeeded, attempt: 1 };
 
     fn hourly() -> Policy {
         Policy { interval: Some(HOUR), ..Policy::default() }
     }
 
     fn past(end: End, ago: Duration) -> Option<Past> {
-        Some(Past { started: NOW - ago, counts_from: NOW - ago, end })
+        Some(Past { started: NOW - ago, counts_from: NOW - ago, end, ..SUCCESS })
     }
 
     #[test]
@@ -131,7 +182,7 @@ mod tests {
     #[test]
     fn a_run_far_in_the_future_counts_as_one_of_when_it_was_first_seen() {
         let seen = |counts_from| {
-            let ahead = Some(Past { started: NOW + 1000 * HOUR, counts_from, end: End::Succeeded });
+            let ahead = Some(Past { started: NOW + 1000 * HOUR, counts_from, ..SUCCESS });
             hourly().verdict(NOW, ahead, None)
         };
         assert_eq!(seen(NOW + 1000 * HOUR), Verdict::NotDue(Some(NOW + HOUR)), "now");
@@ -143,7 +194,7 @@ mod tests {
     #[test]
     fn a_run_that_seemed_to_be_in_the_future_counts_from_its_start_once_the_clock_is_right() {
         let verdict = |started: SystemTime| {
-            hourly().verdict(NOW, Some(Past { started, counts_from: NOW - HOUR * 3, end: End::Succeeded }), None)
+            hourly().verdict(NOW, Some(Past { started, counts_from: NOW - HOUR * 3, ..SUCCESS }), None)
         };
         assert_eq!(verdict(NOW - HOUR / 4), Verdict::NotDue(Some(NOW + HOUR * 3 / 4)));
         assert_eq!(verdict(NOW - HOUR), Verdict::Due);
@@ -152,8 +203,16 @@ mod tests {
     #[test]
     fn a_run_that_seems_to_be_soon_counts_from_its_start() {
         let started = NOW + HOUR / 4;
-        let soon = Some(Past { started, counts_from: NOW, end: End::Succeeded });
+        let soon = Some(Past { started, counts_from: NOW, ..SUCCESS });
         assert_eq!(hourly().verdict(NOW, soon, None), Verdict::NotDue(Some(started + HOUR)));
+    }
+
+    #[test]
+    fn the_backoff_stays_at_its_limit_after_any_number_of_attempts() {
+        let policy = Policy { backoff: Some((HOUR, 5 * HOUR)), ..Policy::default() };
+        for attempt in [4, 32, 33, u64::MAX] {
+            assert_eq!(policy.retry_delay(Past { end: End::Failed, attempt, ..SUCCESS }), Some(5 * HOUR));
+        }
     }
 
     proptest::proptest! {
@@ -174,7 +233,7 @@ mod tests {
                 undisturbed = if back > 0 { Duration::ZERO } else { undisturbed + MINUTE * minutes };
                 if hourly().verdict(clock, past, None) == Verdict::Due {
                     assert!(since_run >= HOUR, "the next run after {since_run:?}");
-                    past = Some(Past { started: clock, counts_from: clock, end: End::Succeeded });
+                    past = Some(Past { started: clock, counts_from: clock, ..SUCCESS });
                     (since_run, undisturbed) = (Duration::ZERO, Duration::ZERO);
                 } else if let Some(past) = &mut past {
                     past.counts_from = past.counts_from.min(clock);

@@ -3,17 +3,21 @@
 use std::time::Duration;
 
 use crate::{
-    error::{NamedLockError, recover},
+    driver::retry::Failed,
+    error::{NamedLockError, recover, text::held_by},
     name::{LockName, text::excerpt},
+    session::SessionInfo,
 };
 
 type Diesel = diesel::result::Error;
+
+pub(super) const MAX_KEY_BYTES: usize = 255;
 
 /// The error of a [`SingletonJob`](crate::job::SingletonJob): what happened to which job, and what to do.
 ///
 /// | the closure has… | variants |
 /// |---|---|
-/// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger) |
+/// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning) |
 /// | **run**, and its end is not in the ledger | [`NotRecorded`](Self::NotRecorded) |
 /// | as the error itself says | [`Lock`](Self::Lock) |
 ///
@@ -68,7 +72,7 @@ pub enum JobError {
         excerpt(.key),
         .key.len(),
         if key.is_empty() { "" } else { "; shorten it, for example with `LockName::hashed`" },
-        max = super::singleton::SingletonJob::MAX_KEY_BYTES
+        max = MAX_KEY_BYTES
     )]
     #[non_exhaustive]
     InvalidKey {
@@ -129,6 +133,48 @@ pub enum JobError {
         /// run.
         r#source: Diesel,
     },
+
+    /// A period, an offset or a limit of retries is invalid, or two options conflict. No I/O took place.
+    #[error("job `{job}` has not run: {reason}")]
+    #[non_exhaustive]
+    InvalidOptions {
+        /// The job.
+        job: LockName,
+        /// What is wrong.
+        reason: String,
+    },
+
+    /// The ledger has the format of an older release, and the call needs the new one. The closure has not run.
+    #[error(
+        "job `{job}` has not run: periods, retries, locks per key and `make_due` need a newer table `named_lock_ledger`; run \
+         this crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
+         (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`)"
+    )]
+    #[non_exhaustive]
+    OutdatedLedger {
+        /// The job.
+        job: LockName,
+    },
+
+    /// The key still has to run, but the job's lock stayed with a session that has not started this key. The closure has not run.
+    ///
+    /// Only a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or [`lock_per_key`](super::SingletonJob::lock_per_key)
+    /// returns it. Others return [`Busy`](super::JobOutcome::Busy).
+    #[error(
+        "job `{job}` has not run for key {:?}: its lock is in use for other work{}; try again, wait longer, or use a lock per key \
+         on all machines",
+        excerpt(.key),
+        held_by(.holder)
+    )]
+    #[non_exhaustive]
+    OtherKeyRunning {
+        /// The job.
+        job: LockName,
+        /// The key that has not run.
+        key: String,
+        /// The session that holds the lock, if it still did when the server was asked.
+        holder: Option<Box<SessionInfo>>,
+    },
 }
 
 /// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.
@@ -144,6 +190,45 @@ impl From<JobError> for Diesel {
         match error {
             JobError::Lock(error) => error.into(),
             error => Self::QueryBuilderError(Box::new(error)),
+        }
+    }
+}
+
+/// The error of [`read_ledger`](crate::job::read_ledger).
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LedgerError {
+    /// The connection's database has no ledger, or none that this account may read. Or no database is selected.
+    #[error(
+        "the connection has no database, or that has no table `named_lock_ledger` that this account may see: run this \
+         crate's migration `00000000000002-namedlock_create_named_lock_ledger`, or the SQL in its folder `migrations/`"
+    )]
+    #[non_exhaustive]
+    NoTable {
+        /// The server's error.
+        source: Diesel,
+    },
+
+    /// Any other error of Diesel or the server.
+    #[error("the ledger of jobs can't be read: {0}")]
+    Database(Diesel),
+}
+
+impl From<Failed> for LedgerError {
+    fn from(failed: Failed) -> Self {
+        match failed.is_no_table() {
+            true => Self::NoTable { source: failed.error },
+            false => Self::Database(failed.error),
+        }
+    }
+}
+
+impl From<JobError> for LedgerError {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::NoLedger { source, .. } => Self::NoTable { source },
+            JobError::Ledger { source, .. } => Self::Database(source),
+            error => Self::Database(error.into()),
         }
     }
 }

@@ -3,137 +3,131 @@
 //! The start is committed before the closure begins, and the end before the lock is released. That is so whatever raw SQL has begun before or
 //! does in the closure, and also if autocommit is off.
 
+use std::time::SystemTime;
+
 use diesel::result::{Error, QueryResult};
 
-use super::sql::{self, Entry, Rows, Start};
-use crate::{
-    driver::{
-        Driver,
-        retry::{Failed, RetryOn, pauses, retry},
-        transaction::{commit, commit_with_retry, roll_back},
-    },
-    name::LockName,
+use super::{
+    row::Row,
+    server_time::ServerTime,
+    sql::{self, Fragment, Rows},
+};
+use crate::driver::{
+    Driver,
+    retry::{Failed, RetryOn, pauses, retry},
+    transaction::{commit, commit_with_retry, roll_back},
 };
 
-/// The longest error text that the ledger keeps, in characters.
+/// The longest texts that the ledger keeps, in characters.
 const ERROR_CHARS: usize = 1000;
 const HOST_CHARS: usize = 255;
 
-/// The rows of one job, and of one of its keys if there is one.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Ledger<'a> {
-    pub(super) job: &'a LockName,
-    pub(super) key: Option<&'a str>,
+pub(super) async fn server_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<SystemTime> {
+    let now = retry!(D, conn, RetryOn::UnknownError, D::rows::<_, ServerTime>(conn, sql::now()).await);
+    now.map_err(|failed| failed.error)?.pop().map(|now| now.0).ok_or(Error::NotFound)
 }
 
-impl Ledger<'_> {
-    fn rows(&self) -> Rows<'_> {
-        Rows { job: self.job.as_str().as_bytes(), key: self.key.map(str::as_bytes) }
-    }
+/// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
+pub(super) async fn read<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> Result<Vec<Row>, Failed> {
+    retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql::read(rows)).await)
+}
 
-    /// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
-    pub(super) async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Entry>, Failed> {
-        retry!(D, conn, RetryOn::UnknownError, sql::read::<D, C>(conn, self.rows()).await)
-    }
+/// Ends the transaction that a read begins without autocommit. Its locks would stay otherwise.
+pub(super) async fn end_read<D: Driver<C>, C>(conn: &mut C, autocommits: bool) -> Result<(), Failed> {
+    if autocommits { Ok(()) } else { commit_with_retry::<D, C>(conn).await }
+}
 
-    /// Reads the ledger as it is now. First commits what raw SQL has begun.
-    pub(super) async fn read_current<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Entry>, Failed> {
-        commit_with_retry::<D, C>(conn).await?;
-        self.read::<D, C>(conn).await
-    }
+/// Executes and commits a statement that is alone in its transaction. Returns the number of rows.
+pub(super) async fn write<D: Driver<C>, C>(
+    conn: &mut C,
+    change: &Fragment,
+    autocommits: bool,
+) -> Result<usize, Failed> {
+    retry!(D, conn, RetryOn::Rollback, write_once::<D, C>(conn, change, autocommits).await)
+}
 
-    /// Writes the start of the next run after those that were read while no transaction was open.
-    pub(super) async fn start<D: Driver<C>, C>(&self, conn: &mut C, entries: &[Entry]) -> Result<(), Failed> {
-        let next = |for_key| {
-            entries.iter().find(|entry| entry.is_for_key() == for_key).map_or(1, |entry| entry.runs.saturating_add(1))
-        };
-        let host = gethostname::gethostname().to_string_lossy().into_owned();
-        let host = shortened(&host, HOST_CHARS).as_bytes();
-        let start = Start { host, process_id: std::process::id(), runs: next(false), runs_of_key: next(true) };
-        let commits = !commit_themselves(entries);
-        retry!(D, conn, RetryOn::Rollback, self.write_start::<D, C>(conn, start, commits).await)
+async fn write_once<D: Driver<C>, C>(conn: &mut C, change: &Fragment, autocommits: bool) -> QueryResult<usize> {
+    let written = D::change(conn, change.clone()).await?;
+    if !autocommits {
+        commit::<D, C>(conn).await?;
     }
+    Ok(written)
+}
 
-    async fn write_start<D: Driver<C>, C>(&self, conn: &mut C, start: Start<'_>, commits: bool) -> QueryResult<()> {
-        sql::write_start::<D, C>(conn, self.rows(), start).await?;
-        if commits { commit::<D, C>(conn).await } else { Ok(()) }
-    }
-
-    /// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left uncommitted: both or neither.
-    /// Returns `NotFound` if the last run in the ledger is not of this session.
-    pub(super) async fn succeed<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
-        // Not repeated if the server rolled back the transaction: what the closure wrote would be missing.
-        let written = retry!(D, conn, RetryOn::UnreadableError, self.write_end::<D, C>(conn, None).await);
-        if written.map_err(|failed| failed.error)? == 0 {
-            return Err(Error::NotFound);
+/// Executes and commits an `UPDATE` that should match a row. It is retried for the reason given at [`write_end`].
+pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> Result<(), Failed> {
+    for pause in pauses() {
+        if retry!(D, conn, RetryOn::Rollback, D::change(conn, update.clone()).await)? > 0 {
+            break;
         }
-        let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
-        D::clear_cache(conn);
-        // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that waits for a backup
-        // and is killed.
-        if commit_with_retry::<D, C>(conn).await.is_err() {
-            return Err(first);
-        }
-        let ended = |entries: Vec<Entry>| {
-            entries.iter().any(|entry| !entry.is_for_key() && entry.is_own() && entry.ended.is_some())
-        };
-        if self.read::<D, C>(conn).await.is_ok_and(ended) { Ok(()) } else { Err(first) }
+        D::pause(pause).await;
     }
+    commit_with_retry::<D, C>(conn).await
+}
 
-    /// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns `NotFound` as
-    /// [`succeed`](Self::succeed) does. Then nothing is rolled back, because this may be another session, which the closure swapped in.
-    pub(super) async fn fail<D: Driver<C>, C>(&self, conn: &mut C, error: &str) -> QueryResult<()> {
-        // MariaDB may treat an empty text as NULL, and NULL means success.
-        let error = if error.is_empty() { "an error without a text" } else { shortened(error, ERROR_CHARS) };
-        let entries = self.read::<D, C>(conn).await.map_err(|failed| failed.error)?;
-        if !entries.iter().any(Entry::is_own) {
-            return Err(Error::NotFound);
-        }
-        let written = retry!(D, conn, RetryOn::Rollback, self.write_failure::<D, C>(conn, error).await);
-        match written.map_err(|failed| failed.error)? {
-            0 => Err(Error::NotFound),
-            _ => Ok(()),
-        }
+/// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left uncommitted: both or neither.
+/// Returns `NotFound` if the last run in the ledger is not of this session.
+pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+    // Not retried if the server rolled back the transaction: what the closure wrote would be missing.
+    let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
+    if written.map_err(|failed| failed.error)? == 0 {
+        return Err(Error::NotFound);
     }
-
-    async fn write_failure<D: Driver<C>, C>(&self, conn: &mut C, error: &str) -> QueryResult<usize> {
-        roll_back::<D, C>(conn).await?;
-        let written = self.write_end::<D, C>(conn, Some(error.as_bytes())).await?;
-        commit::<D, C>(conn).await.map(|()| written)
+    let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
+    D::clear_cache(conn);
+    // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that waits for a backup
+    // and is killed.
+    if commit_with_retry::<D, C>(conn).await.is_err() {
+        return Err(first);
     }
+    let has_ended = |rows: Vec<Row>| rows.iter().any(|row| row.is_own() && row.has_ended());
+    if read::<D, C>(conn, rows).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
+}
 
-    /// Returns the number of rows written. If `KILL QUERY` strikes an `UPDATE`, MariaDB 11.8 may answer without an error that no row was found.
-    /// So it is repeated as long as the row is there.
-    async fn write_end<D: Driver<C>, C>(&self, conn: &mut C, error: Option<&[u8]>) -> QueryResult<usize> {
-        for pause in pauses() {
-            let written = sql::write_end::<D, C>(conn, self.rows(), error).await?;
-            if written > 0 || !sql::read::<D, C>(conn, self.rows()).await?.iter().any(Entry::is_own) {
-                return Ok(written);
-            }
-            D::pause(pause).await;
-        }
-        Ok(0)
+/// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns `NotFound` as
+/// [`succeed`] does. Then nothing is rolled back, because this may be another session, which the closure swapped in.
+pub(super) async fn fail<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+    if !read::<D, C>(conn, rows).await.map_err(|failed| failed.error)?.iter().any(Row::is_own) {
+        return Err(Error::NotFound);
     }
-
-    /// Lets runs that seem to start in the future, because the clock was set back, count from now on.
-    pub(super) async fn count_from_now<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Failed> {
-        retry!(D, conn, RetryOn::Rollback, self.write_count_from_now::<D, C>(conn).await)
-    }
-
-    async fn write_count_from_now<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
-        sql::count_from_now::<D, C>(conn, self.rows()).await?;
-        commit::<D, C>(conn).await
-    }
-
-    /// Ends the transaction that a read begins without autocommit. Its locks would stay otherwise.
-    pub(super) async fn end_read<D: Driver<C>, C>(&self, conn: &mut C, entries: &[Entry]) -> Result<(), Failed> {
-        if commit_themselves(entries) { Ok(()) } else { commit_with_retry::<D, C>(conn).await }
+    let written = retry!(D, conn, RetryOn::Rollback, write_failure::<D, C>(conn, rows, end).await);
+    match written.map_err(|failed| failed.error)? {
+        0 => Err(Error::NotFound),
+        _ => Ok(()),
     }
 }
 
-/// Whether the statements of the session that read this are committed by themselves. Unknown if it read no row.
-pub(super) fn commit_themselves(entries: &[Entry]) -> bool {
-    !entries.is_empty() && entries.iter().all(Entry::has_autocommit)
+async fn write_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
+    roll_back::<D, C>(conn).await?;
+    let written = write_end::<D, C>(conn, rows, end).await?;
+    commit::<D, C>(conn).await.map(|()| written)
+}
+
+/// Returns the number of rows written. If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report without an error that no row was
+/// found. So it is retried as long as the row is there.
+async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
+    for pause in pauses() {
+        let written = D::change(conn, end.clone()).await?;
+        if written > 0 || !D::rows(conn, sql::read(rows)).await?.iter().any(Row::is_own) {
+            return Ok(written);
+        }
+        D::pause(pause).await;
+    }
+    Ok(0)
+}
+
+/// Whether the session that read these rows is known to have autocommit. It is unknown if there is no row.
+pub(super) fn autocommits(rows: &[Row]) -> bool {
+    rows.first().is_some_and(|row| row.reader.autocommits)
+}
+
+pub(super) fn host() -> String {
+    shortened(&gethostname::gethostname().to_string_lossy(), HOST_CHARS).to_owned()
+}
+
+/// MariaDB may treat an empty text as NULL, and NULL means success.
+pub(super) fn storable_error(error: &str) -> &str {
+    if error.is_empty() { "an error without a text" } else { shortened(error, ERROR_CHARS) }
 }
 
 /// Returns at most `chars` characters of `text`.

@@ -2,23 +2,26 @@
 
 #[cfg(feature = "blocking")]
 mod blocking;
+mod check;
 mod due;
 mod error;
 mod ledger;
+mod maintenance;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 mod outcome;
-pub(crate) mod protocol;
+mod period;
+mod protocol;
+mod row;
 mod server_time;
 mod singleton;
 mod sql;
-pub(crate) mod whole_ledger;
+mod status;
 
 #[cfg(feature = "blocking")]
-pub use self::whole_ledger::read_ledger;
+pub use self::blocking::{read_ledger, server_time};
 pub use self::{
-    error::JobError,
-    outcome::{JobOutcome, JobState, JobStatus, LedgerEntry},
+    error::{JobError, LedgerError},
+    outcome::{JobOutcome, JobRun, JobState, JobStatus, LedgerEntry},
     singleton::SingletonJob,
-    whole_ledger::LedgerError,
 };

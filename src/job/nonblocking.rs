@@ -1,22 +1,33 @@
 //! Jobs on async connections.
 
-use std::{fmt::Display, panic::resume_unwind, time::Duration};
+use std::{
+    fmt::Display,
+    panic::resume_unwind,
+    time::{Duration, SystemTime},
+};
+
+use diesel::result::QueryResult;
 
 use super::{
-    JobError, JobOutcome, JobStatus, LedgerEntry, LedgerError,
-    protocol::{Due, Look, not_run, text_of_panic},
-    whole_ledger,
+    JobError, JobOutcome, JobRun, JobStatus, LedgerEntry, LedgerError, ledger,
+    protocol::{Skip, Started, UNRECORDED, text_of_panic},
+    status,
 };
 use crate::{
     driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
     error::NamedLockError,
     job,
-    lock::nonblocking::{
-        cancel::{finished, poison_on_drop},
-        section::{self, HeldLock},
-        work::{AsyncWork, caught},
+    lock::{
+        nonblocking::{
+            cancel::{finished, poison_on_drop},
+            keep_alive::keep_alive_while,
+            section::{self, HeldLock},
+            work::{AsyncWork, caught},
+        },
+        watch::Watch,
     },
-    name::LockName,
+    name::{LockName, names::Names},
+    section::acquire::Request,
 };
 
 /// A job that one of several machines runs: [`job::SingletonJob`] for async connections.
@@ -30,7 +41,7 @@ use crate::{
 /// use diesel_named_lock::nonblocking::job::{JobError, JobOutcome, SingletonJob};
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
-///     SingletonJob::new("shop:nightly-report").expect("a valid name").at_most_every(Duration::from_secs(20 * 3600))
+///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
 /// async fn nightly(conn: &mut AsyncMysqlConnection) -> Result<(), JobError> {
@@ -61,6 +72,16 @@ impl SingletonJob {
         job::SingletonJob::new(name).map(Self)
     }
 
+    /// Limits the job to one successful run in each `period`, like [`SingletonJob::once_per`](crate::job::SingletonJob::once_per).
+    pub fn once_per(self, period: Duration) -> Self {
+        Self(self.0.once_per(period))
+    }
+
+    /// Shifts the start of each period, like [`SingletonJob::offset`](crate::job::SingletonJob::offset).
+    pub fn offset(self, offset: Duration) -> Self {
+        Self(self.0.offset(offset))
+    }
+
     /// Limits the job to one run in each `interval`, like [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every).
     pub fn at_most_every(self, interval: Duration) -> Self {
         Self(self.0.at_most_every(interval))
@@ -69,6 +90,31 @@ impl SingletonJob {
     /// Limits the job to one successful run for this key, like [`SingletonJob::once_for`](crate::job::SingletonJob::once_for).
     pub fn once_for(self, key: impl ToString) -> Self {
         Self(self.0.once_for(key))
+    }
+
+    /// Gives each key a lock of its own, like [`SingletonJob::lock_per_key`](crate::job::SingletonJob::lock_per_key).
+    pub fn lock_per_key(self) -> Self {
+        Self(self.0.lock_per_key())
+    }
+
+    /// Waits up to `timeout` for the lock, like [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
+    pub fn wait_for_lock(self, timeout: Duration) -> Self {
+        Self(self.0.wait_for_lock(timeout))
+    }
+
+    /// Sets how long a vanished host keeps the lock, like [`SingletonJob::idle_limit`](crate::job::SingletonJob::idle_limit).
+    pub fn idle_limit(self, limit: Duration) -> Self {
+        Self(self.0.idle_limit(limit))
+    }
+
+    /// Delays the retries of a failed run, like [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff).
+    pub fn retry_backoff(self, first: Duration, max: Duration) -> Self {
+        Self(self.0.retry_backoff(first, max))
+    }
+
+    /// Limits the runs for one period, key or interval, like [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts).
+    pub fn max_attempts(self, attempts: u32) -> Self {
+        Self(self.0.max_attempts(attempts))
     }
 
     /// Sets when a run that never ended is due again, like
@@ -83,13 +129,28 @@ impl SingletonJob {
         Self(self.0.no_retry_after_failure())
     }
 
-    /// Returns the name of the job, which is also the name of its lock.
+    /// Returns the name of the job, which is also the name of the lock that its keys share.
     #[must_use]
     pub fn name(&self) -> &LockName {
         self.0.name()
     }
 
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait.
+    /// Returns the name of the lock that is held during a run, like [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name).
+    #[must_use]
+    pub fn lock_name(&self) -> LockName {
+        self.0.lock_name()
+    }
+
+    /// Checks the options without any I/O.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`SingletonJob::check`](crate::job::SingletonJob::check).
+    pub fn check(&self) -> Result<(), JobError> {
+        self.0.check()
+    }
+
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait, unless [told to](Self::wait_for_lock).
     ///
     /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs fifteen round trips on
     /// a warm connection, or four if the job is not due.
@@ -114,25 +175,113 @@ impl SingletonJob {
             AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
         'a: 'c,
     {
+        self.run_with(conn, async move |conn, _| work(conn).await)
+    }
+
+    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt: `async |conn, run| …`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_with<'a, 'c, C, T, E, F>(
+        &self,
+        conn: &'c mut C,
+        work: F,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'c, C, T, E, F>
+    where
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<JobError> + Display + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r mut C, JobRun) -> Result<T, E>
+            + AsyncJobWork<&'r mut C, Result<T, E>, Future: Send>
+            + Send
+            + 'a,
+        'a: 'c,
+    {
         let job = self.0.clone();
         async move {
-            job.check()?;
-            let mut looking = poison_on_drop(&mut *conn);
-            let look = job.look::<Nonblocking, C>(&mut looking).await;
-            let autocommits = match finished(looking, look)? {
-                Look::NotDue(next) => return Ok(JobOutcome::NotDue { next }),
-                Look::Unclear { autocommits } => autocommits,
+            let mut checking = poison_on_drop(&mut *conn);
+            let checked = job.precheck::<Nonblocking, C>(&mut checking).await;
+            let autocommits = match finished(checking, checked) {
+                Ok(autocommits) => autocommits,
+                Err(skip) => return skip.outcome(),
             };
-            let (names, request) = (job.lock.locks().clone(), job.lock.request().map_err(JobError::from)?);
-            let mut held_lock = match section::begin(conn, names, request).await {
+            let mut held_lock = match acquire(&job, conn, job.run_lock()?).await {
                 Ok(held_lock) => held_lock,
-                Err(failure) => return Ok(not_run(failure.with_holder().await.into_parts().1)?),
+                Err(skip) => return skip.outcome(),
             };
-            let ran = caught(run_begun(&job, &mut held_lock, autocommits, work)).await;
-            // Nothing else would, if the end can't be recorded.
+            let ran = caught(run_locked(&job, &mut held_lock, autocommits, work)).await;
+            // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
             held_lock.roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
             let section = held_lock.finish(ran).await.section;
             job.released(section.value.unwrap_or_else(|panic| resume_unwind(panic)), section.error)
+        }
+    }
+
+    /// Runs `async |watch, run| …` while the session is kept alive, like
+    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive).
+    ///
+    /// The same task sends the pings, so `work` must not block its thread: compute in `spawn_blocking`, and ask [`Watch::is_lost`] between
+    /// steps.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_kept_alive<'a, 'c, C, T, E, F>(
+        &self,
+        conn: &'c mut C,
+        work: F,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'c, C, T, E, F>
+    where
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<JobError> + Display + Send + 'a,
+        for<'r> F: AsyncFnOnce(&'r Watch, JobRun) -> Result<T, E>
+            + AsyncJobWork<&'r Watch, Result<T, E>, Future: Send>
+            + Send
+            + 'a,
+        'a: 'c,
+    {
+        let job = self.0.clone();
+        self.run_with(conn, async move |conn, run| {
+            let (watch, interval) = job.watch::<Nonblocking, C>(conn).await?;
+            keep_alive_while(conn, interval, &watch, work(&watch, run)).await
+        })
+    }
+
+    /// Makes the job, or its key, due, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
+    ///
+    /// If the future is dropped, the connection is marked broken.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of its blocking namesake.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;
+            finished(conn, result)
+        }
+    }
+
+    /// Removes old keys in batches, like [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than).
+    ///
+    /// If the future is dropped, the connection is marked broken.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of its blocking namesake.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn remove_keys_older_than<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+        age: Duration,
+    ) -> impl Future<Output = Result<u64, JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.remove_keys::<Nonblocking, C>(&mut conn, age).await;
+            finished(conn, result)
         }
     }
 
@@ -170,8 +319,24 @@ pub fn read_ledger<C: AnyConnection>(
 ) -> impl Future<Output = Result<Vec<LedgerEntry>, LedgerError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
-        let entries = whole_ledger::read_all::<Nonblocking, C>(&mut conn).await;
+        let entries = status::read_all::<Nonblocking, C>(&mut conn).await;
         finished(conn, entries)
+    }
+}
+
+/// Returns the time by the server's clock, like [`server_time`](fn@crate::job::server_time).
+///
+/// If the future is dropped, the connection is marked broken.
+///
+/// # Errors
+///
+/// Returns the errors of its blocking namesake.
+#[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+pub fn server_time<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<SystemTime>> + Send {
+    async move {
+        let mut conn = poison_on_drop(conn);
+        let result = ledger::server_time::<Nonblocking, C>(&mut conn).await;
+        finished(conn, result)
     }
 }
 
@@ -187,8 +352,23 @@ impl From<SingletonJob> for job::SingletonJob {
     }
 }
 
-/// Called inside the section over the job's lock.
-async fn run_begun<C, T, E, F>(
+/// An [`AsyncWork`] with a [`JobRun`] as its second argument. There is nothing to implement by hand.
+pub trait AsyncJobWork<A, T>:
+    AsyncFnOnce(A, JobRun) -> T + FnOnce(A, JobRun) -> <Self as AsyncJobWork<A, T>>::Future
+{
+    /// The future that the closure returns.
+    type Future: Future<Output = T>;
+}
+
+impl<F, A, T, Fut> AsyncJobWork<A, T> for F
+where
+    F: AsyncFnOnce(A, JobRun) -> T + FnOnce(A, JobRun) -> Fut,
+    Fut: Future<Output = T>,
+{
+    type Future = Fut;
+}
+
+async fn run_locked<C, T, E, F>(
     job: &job::SingletonJob,
     held_lock: &mut HeldLock<&mut C>,
     autocommits: bool,
@@ -198,26 +378,46 @@ where
     C: AnyConnection,
     T: Send,
     E: From<JobError> + Display + Send,
-    for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
+    for<'r> F: AsyncJobWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return work(held_lock.conn()).await.map(JobOutcome::Ran);
+        return work(held_lock.conn(), UNRECORDED).await.map(JobOutcome::Ran);
     }
-    let past = match job.due::<Nonblocking, C>(held_lock.conn(), autocommits).await? {
-        Due::Now(past) => past,
-        Due::At(next) => return Ok(JobOutcome::NotDue { next }),
+    let started = match start(job, held_lock.conn(), autocommits).await {
+        Ok(started) => started,
+        Err(skip) => return skip.outcome(),
     };
     let mut inner = held_lock.inside();
-    let worked = match job.start::<Nonblocking, C>(inner.conn(), &past).await {
-        Ok(()) => Ok(caught(async { work(inner.conn()).await }).await),
-        Err(error) => Err(error),
-    };
+    let worked = caught(async { work(inner.conn(), started.run.clone()).await }).await;
     let section = inner.finish(worked).await.section;
-    match section.value? {
-        Ok(result) => job.end::<Nonblocking, C, T, E>(held_lock.conn(), result, section.error).await,
+    match section.value {
+        Ok(result) => job.end::<Nonblocking, C, T, E>(held_lock.conn(), &started, result, section.error).await,
         Err(panic) => {
-            job.fail::<Nonblocking, C>(held_lock.conn(), text_of_panic(&*panic)).await;
+            job.fail::<Nonblocking, C>(held_lock.conn(), &started, text_of_panic(&*panic)).await;
             resume_unwind(panic)
         }
     }
+}
+
+async fn acquire<'c, C: AnyConnection>(
+    job: &job::SingletonJob,
+    conn: &'c mut C,
+    (names, request): (Names, Request),
+) -> Result<HeldLock<&'c mut C>, Skip> {
+    let (conn, error) = match section::begin(conn, names, request).await {
+        Ok(held_lock) => return Ok(held_lock),
+        Err(failure) => failure.with_holder().await.into_parts(),
+    };
+    let mut conn = poison_on_drop(conn);
+    let skip = job.not_acquired::<Nonblocking, C>(&mut conn, error).await;
+    Err(finished(conn, skip))
+}
+
+async fn start<C: AnyConnection>(job: &job::SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
+    if !job.has_key_lock {
+        return job.start::<Nonblocking, C>(conn, autocommits).await;
+    }
+    let mut held_lock = acquire(job, conn, job.start_lock()?).await?;
+    let started = job.start::<Nonblocking, C>(held_lock.conn(), autocommits).await;
+    job.started(held_lock.finish(started).await.section)
 }

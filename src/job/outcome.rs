@@ -1,10 +1,9 @@
 //! The outcome of a call, and the state of the last run in the ledger.
 
-use std::{fmt, time::SystemTime};
+use std::{fmt, ops::Range, time::SystemTime};
 
 use humantime::format_rfc3339_seconds;
 
-use super::sql::Entry;
 use crate::session::{ConnectionId, SessionInfo};
 
 /// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). It is no error if there was nothing to do.
@@ -22,7 +21,7 @@ use crate::session::{ConnectionId, SessionInfo};
 ///
 /// match outcome {
 ///     JobOutcome::Ran(()) => println!("done"),
-///     JobOutcome::Busy(_) => println!("being done elsewhere"),
+///     JobOutcome::Busy(_) => println!("its lock is held"),
 ///     JobOutcome::NotDue { next: Some(_) } => println!("not due yet"),
 ///     JobOutcome::NotDue { next: None } => println!("already done, never due again"),
 /// }
@@ -33,12 +32,14 @@ pub enum JobOutcome<T> {
     /// The closure ran in this call, alone to its end, and returned this value.
     Ran(T),
     /// Another session holds the job's lock, described as far as the server shows it. `None` if the lock was free again when the server
-    /// was asked. The closure has not run. The other session runs the job, for this key or another one, or is finding out whether it is
-    /// due.
+    /// was asked. The closure has not run. The other session runs the job, or is finding out whether it is due.
+    ///
+    /// **It may be running another key**, unless the job has [`lock_per_key`](crate::job::SingletonJob::lock_per_key) or
+    /// [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     NotDue {
-        /// When it is due next, by the server's clock. `None` if it has run for this key and is never due again.
+        /// When it is due next, by the server's clock. `None` if this key has succeeded or has had its last attempt.
         next: Option<SystemTime>,
     },
 }
@@ -57,6 +58,20 @@ impl<T> fmt::Display for JobOutcome<T> {
     }
 }
 
+/// What a run is for. [`SingletonJob::run_with`](crate::job::SingletonJob::run_with) passes it to the closure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// The [period](crate::job::SingletonJob::once_per), if the job has periods. It may begin up to 10 seconds after the run does.
+    pub period: Option<Range<SystemTime>>,
+    /// The [key](crate::job::SingletonJob::once_for), if the job has one.
+    pub key: Option<String>,
+    /// The number of this attempt for the period, key or interval, on all machines together. The first one is 1.
+    ///
+    /// For an interval, it stops at 2 until the ledger is upgraded.
+    pub attempt: u64,
+}
+
 /// The last run of a job, as [`SingletonJob::status`](crate::job::SingletonJob::status) reads it. Its times are the server's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -73,6 +88,13 @@ pub struct JobStatus {
     pub process_id: u32,
     /// Its connection id, which `KILL` accepts while it runs.
     pub connection_id: ConnectionId,
+    /// When the last successful run ended.
+    ///
+    /// A ledger that is not upgraded, and a process of an older release, record only the last run. This field and the next one miss
+    /// such a run once another one of that kind has replaced it.
+    pub last_success: Option<SystemTime>,
+    /// The number of runs that failed or were abandoned since then.
+    pub failures: u64,
 }
 
 /// The state of a run.
@@ -111,24 +133,4 @@ pub struct LedgerEntry {
     pub key: Option<String>,
     /// The run.
     pub status: JobStatus,
-}
-
-impl JobStatus {
-    /// `holder` is the session that holds the job's lock. It matters only if the run has not ended.
-    pub(super) fn new(entry: &Entry, holder: Option<ConnectionId>) -> Self {
-        let state = match (entry.ended, &entry.error) {
-            (Some(ended), None) => JobState::Succeeded { ended: ended.0 },
-            (Some(ended), Some(error)) => JobState::Failed { ended: ended.0, error: error.0.clone() },
-            (None, _) if holder == Some(entry.connection_id.into()) => JobState::Running,
-            (None, _) => JobState::Abandoned,
-        };
-        Self {
-            runs: entry.runs,
-            started: entry.started.0,
-            state,
-            host: entry.host.0.clone(),
-            process_id: entry.process_id,
-            connection_id: entry.connection_id.into(),
-        }
-    }
 }

@@ -1,24 +1,18 @@
 //! The description of a job.
 
-#[cfg(feature = "blocking")]
-use std::fmt::Display;
 use std::time::Duration;
 
-#[cfg(feature = "blocking")]
-use super::outcome::{JobOutcome, JobStatus};
-use super::{due::Policy, error::JobError};
-#[cfg(feature = "blocking")]
-use crate::driver::{
-    blocking::{Blocking, ready},
-    status::AnyConnection,
+use super::{
+    due::Policy,
+    error::{JobError, MAX_KEY_BYTES},
 };
 use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 
-/// A job that one of several machines runs: at most once in an interval, once for a key, or just not twice at the same time.
+/// A job that one of several machines runs: once in each period, once for a key, at most once in an interval, or just not twice at the same time.
 ///
 /// Any thread can run it on any connection. Cheap to clone. A lock alone is not enough: if the cron of three machines fires within two
 /// seconds and the job takes 100 ms, each machine gets the lock in turn, and the job runs three times. So
-/// [`at_most_every`](Self::at_most_every) and [`once_for`](Self::once_for) keep a *ledger*, a table of the runs:
+/// [`once_per`](Self::once_per), [`once_for`](Self::once_for) and [`at_most_every`](Self::at_most_every) keep a *ledger*, a table of the runs:
 ///
 /// ```text
 /// machine 1   lock ─ due? yes ─ write the start ─ work ─ write the end ─ release       Ran
@@ -33,7 +27,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
-///     SingletonJob::new("shop:nightly-report").expect("a valid name").at_most_every(Duration::from_secs(20 * 3600))
+///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
 /// fn nightly(conn: &mut MysqlConnection) -> Result<(), JobError> {
@@ -51,18 +45,12 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///
 /// # The ledger
 ///
-/// The ledger is the table `named_lock_ledger` in the connection's default database. This crate's migration
-/// `00000000000002-namedlock_create_named_lock_ledger` creates it. Or copy its SQL from the folder `migrations/`. A job with neither option needs no table.
+/// The ledger is the table `named_lock_ledger` in the connection's default database. This crate's migrations create and upgrade it: see
+/// [the guide](crate::docs::jobs). A job with none of these three options needs no table.
 ///
 /// The table has one row for each job, for its last run, and one for each of the job's keys. Names and keys are kept as bytes: `Report`
-/// and `report` are two jobs, although they are one lock on MySQL. The account needs `SELECT`, `INSERT` and `UPDATE`. Rows are never
-/// removed. You may remove keys that won't come back, at any time:
-///
-/// ```sql
-/// DELETE FROM named_lock_ledger WHERE job_key <> '' AND started_at < UTC_TIMESTAMP() - INTERVAL 1 YEAR;
-/// ```
-///
-/// To make a job due by hand: `DELETE FROM named_lock_ledger WHERE job = 'shop:nightly-report'`, while it does not run.
+/// and `report` are two jobs, although they are one lock on MySQL. The account needs `SELECT`, `INSERT` and `UPDATE`. Only
+/// [`remove_keys_older_than`](Self::remove_keys_older_than) removes rows.
 ///
 /// # Clocks
 ///
@@ -73,6 +61,8 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// are never two runs in one interval, and a clock that was years ahead delays a job by an interval or two, not by years. If the clock
 /// jumps ahead, an interval ends early. Nothing can detect that.
 ///
+/// A clock that is set back into the previous period repeats no period. If it is set back further, runs resume with its next period.
+///
 /// # What it does not promise
 ///
 /// * **Exactly once.** A run that fails or is killed has done a part of its work, and by default the job is due again at once.
@@ -81,7 +71,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   another machine may start the job. The first machine learns that at the end, by [`NamedLockError::Lost`].
 /// * **One configuration for one name.** If machines run a job with different options, each machine applies its own options.
 /// * **Several databases.** The lock belongs to the server, the ledger to the database. If two applications have a job of the same name in
-///   two databases, one is [`Busy`](JobOutcome::Busy) while the other runs. [`LockName::scoped`] separates them.
+///   two databases, one is [`Busy`](super::JobOutcome::Busy) while the other runs. [`LockName::scoped`] separates them.
 /// * **An unchanged session.** The ledger's entries are committed, whatever the session is set to. So a job with a ledger ends
 ///   transactions that Diesel does not know: see below.
 ///
@@ -102,21 +92,23 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[must_use = "a `SingletonJob` does nothing until it is run"]
 pub struct SingletonJob {
-    pub(crate) lock: NamedLock,
+    pub(super) lock: NamedLock,
     pub(super) key: Option<String>,
+    pub(super) has_key_lock: bool,
+    pub(super) wait: Option<Duration>,
     pub(super) policy: Policy,
 }
 
 impl SingletonJob {
     /// The maximum length of a key, in bytes of UTF-8.
-    pub const MAX_KEY_BYTES: usize = 255;
+    pub const MAX_KEY_BYTES: usize = MAX_KEY_BYTES;
 
     /// The longest interval: 1000 years. With it, the time of the next run still fits a `DATETIME` of the ledger.
     pub const MAX_INTERVAL: Duration = Duration::from_secs(1000 * 31_556_952);
 
     /// Creates a job whose lock has the same name. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
     ///
-    /// Without [`at_most_every`](Self::at_most_every) and [`once_for`](Self::once_for), the job is skipped while it runs elsewhere, and runs
+    /// Without [`once_per`](Self::once_per), [`once_for`](Self::once_for) and [`at_most_every`](Self::at_most_every), the job is skipped while it runs elsewhere, and runs
     /// otherwise. Then it needs no table, and nothing is recorded.
     ///
     /// ```no_run
@@ -135,13 +127,36 @@ impl SingletonJob {
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid. Never fails for a [`LockName`].
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<Self, JobError> {
-        Ok(Self { lock: NamedLock::new(name)?.no_wait(), key: None, policy: Policy::default() })
+        Ok(Self { lock: NamedLock::new(name)?, key: None, has_key_lock: false, wait: None, policy: Policy::default() })
+    }
+
+    /// Limits the job to one successful run in each fixed `period`, however often and however late in the period it is asked.
+    ///
+    /// Periods follow the server's clock in UTC, from 1 January 1970 plus the [`offset`](Self::offset). A run counts for the period in
+    /// which it starts. A period in which nobody asks is not made up for.
+    ///
+    /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call already counts for the coming period.
+    /// [The guide](crate::docs::jobs#periods) covers summer time.
+    ///
+    /// Must be whole milliseconds, from 1 ms to [`MAX_INTERVAL`](Self::MAX_INTERVAL). Excludes `once_for` and `at_most_every`.
+    pub fn once_per(mut self, period: Duration) -> Self {
+        self.policy.period = Some(period);
+        self
+    }
+
+    /// Shifts the start of each [period](Self::once_per). With 2 hours, days begin at 02:00 UTC. With 4 days, weeks begin on Monday.
+    ///
+    /// Defaults to zero.
+    ///
+    /// Must be whole milliseconds, and less than the period.
+    pub fn offset(mut self, offset: Duration) -> Self {
+        self.policy.offset = Some(offset);
+        self
     }
 
     /// Limits the job to one run in each `interval`, counted from start to start, for all [keys](Self::once_for) together.
     ///
-    /// For a job that cron fires once a day, choose less than a day, such as 20 hours, because cron is not exact to the second. Or use
-    /// `once_for` with the date.
+    /// This is a rate limit: a late run delays all later ones. For "once a day", use [`once_per`](Self::once_per).
     ///
     /// Must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise [`run`](Self::run) returns an error, before any
     /// I/O.
@@ -152,8 +167,9 @@ impl SingletonJob {
 
     /// Limits the job to one successful run for this key, such as a date or the number of an order.
     ///
-    /// All keys of a job share its lock: while the job runs for one key, it is [`Busy`](JobOutcome::Busy) for the others. Together with
-    /// [`at_most_every`](Self::at_most_every), both must allow a run.
+    /// All keys of a job share its lock: while the job runs for one key, it is [`Busy`](super::JobOutcome::Busy) for the others, **which nobody
+    /// may be running**. Add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock), unless you ask again later.
+    /// Together with [`at_most_every`](Self::at_most_every), both must allow a run.
     ///
     /// A key has 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes. Otherwise [`run`](Self::run) returns an error, before any I/O.
     ///
@@ -167,8 +183,66 @@ impl SingletonJob {
         self
     }
 
+    /// Gives each [key](Self::once_for) a lock of its own, so that keys run in parallel and [`Busy`](super::JobOutcome::Busy) is about this key.
+    ///
+    /// A run also holds the job's lock for the moment in which it records its start. So no key runs twice while only some machines have
+    /// this option. If one of the others keeps that lock for 10 seconds, or for a longer [`wait_for_lock`](Self::wait_for_lock), the result is
+    /// [`JobError::OtherKeyRunning`]. For machines with an older release, see [Upgrading](crate::docs::upgrading).
+    ///
+    /// Excludes `at_most_every`.
+    pub fn lock_per_key(mut self) -> Self {
+        self.has_key_lock = true;
+        self
+    }
+
+    /// Waits up to `timeout` for the lock, and then runs the job if it is still due. `Duration::MAX` waits for ever.
+    ///
+    /// Defaults to no wait.
+    ///
+    /// After the timeout, which may be zero, a job with a key is [`Busy`](super::JobOutcome::Busy) only if this key is running. If the key is
+    /// still to be done, the result is [`JobError::OtherKeyRunning`].
+    pub fn wait_for_lock(mut self, timeout: Duration) -> Self {
+        self.wait = Some(timeout);
+        self
+    }
+
+    /// Sets how long the server keeps the lock of a host that has vanished. After that, the run is abandoned and another host can take over.
+    ///
+    /// Defaults to the session's `wait_timeout`, usually 8 hours.
+    ///
+    /// **A closure that leaves its connection idle for that long loses the lock, too**, except in
+    /// [`run_kept_alive`](Self::run_kept_alive). Must be from 1 second to 365 days, as for [`NamedLock::idle_limit`].
+    pub fn idle_limit(mut self, limit: Duration) -> Self {
+        self.lock = self.lock.idle_limit(limit);
+        self
+    }
+
+    /// Delays the retry of a failed run by `first`, and each further retry twice as long, up to `max`, for all machines together.
+    ///
+    /// Defaults to no delay.
+    ///
+    /// Nothing sleeps or retries by itself: the job is not due until then. The delay counts from the end of a failed run, and from the start
+    /// of an abandoned one. The next period is due in any case.
+    ///
+    /// Both times must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL), and `first` at most `max`.
+    pub fn retry_backoff(mut self, first: Duration, max: Duration) -> Self {
+        self.policy.backoff = Some((first, max));
+        self
+    }
+
+    /// Limits the runs for one period, key or interval, for all machines together. The first run counts, and so do abandoned ones.
+    ///
+    /// Defaults to no limit.
+    ///
+    /// The next period starts afresh, and so does a job whose interval has passed since its last attempt. A key is given up until
+    /// [`make_due`](Self::make_due). Must be at least 1.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.policy.max_attempts = Some(attempts);
+        self
+    }
+
     /// Sets when the job is due again after a run that never ended because its process or its session was killed. `time` counts from that
-    /// run's start.
+    /// run's start. The next [period](Self::once_per) is due in any case.
     ///
     /// Defaults to zero: at once.
     ///
@@ -178,7 +252,7 @@ impl SingletonJob {
         self
     }
 
-    /// Makes a failed run count like a successful one: the job is due when its interval is over, and never again for the same key.
+    /// Makes a failed run count like a successful one: the job is due when its period or interval is over, and never again for the same key.
     ///
     /// Defaults to off: after a failure, the job is due again at once, and runs when a machine next tries.
     pub fn no_retry_after_failure(mut self) -> Self {
@@ -186,89 +260,20 @@ impl SingletonJob {
         self
     }
 
-    /// Returns the name of the job, which is also the name of its lock.
+    /// Returns the name of the job, which is also the name of the lock that its keys share.
     #[must_use]
     pub fn name(&self) -> &LockName {
         &self.lock.names()[0]
     }
 
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait.
-    ///
-    /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of `work` is recorded as
-    /// text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is returned unchanged. A panic is recorded, and then
-    /// resumed. A transaction that the closure leaves open is rolled back before the end is recorded. For raw SQL, see
-    /// [transactions by raw SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
-    ///
-    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work` and of its error.
-    ///
-    /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check is certain to say
-    /// "no": the lock is free, each run has ended, and the ledger is read as it is committed now. So asking often is cheap.
-    ///
-    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two.
-    ///
-    /// A statement of the ledger that `KILL QUERY` strikes is repeated, up to 20 times. No statement does harm if it is executed twice.
-    ///
-    /// ```no_run
-    /// # use diesel::{MysqlConnection, prelude::*};
-    /// # use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-    /// # fn invoices(conn: &mut MysqlConnection, today: &str) -> Result<(), JobError> {
-    /// let job = SingletonJob::new("shop:daily-invoices")?.once_for(today);
-    /// let outcome = job.run(conn, |conn| {
-    ///     let rows = diesel::sql_query("INSERT INTO invoices SELECT * FROM orders").execute(conn)?;
-    ///     Ok::<_, JobError>(rows)
-    /// })?;
-    /// match outcome {
-    ///     JobOutcome::Ran(rows) => println!("{rows} invoices"),
-    ///     JobOutcome::Busy(holder) => println!("being done: {holder:?}"),
-    ///     JobOutcome::NotDue { .. } => println!("done already"),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`. Otherwise returns a
-    /// [`JobError`], converted by `E::from`. Its documentation says for which variants the closure has run.
-    #[cfg(feature = "blocking")]
-    pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
-    where
-        C: AnyConnection,
-        E: From<JobError> + Display,
-        F: FnOnce(&mut C) -> Result<T, E>,
-    {
-        self.check()?;
-        self.run_if_due(conn, work)
+    /// Returns the name of the lock that is held during a run: the job's name, or a hashed name with [`lock_per_key`](Self::lock_per_key).
+    #[must_use]
+    pub fn lock_name(&self) -> LockName {
+        self.key_lock().unwrap_or_else(|| self.name().clone())
     }
 
-    /// Returns the job's last run, from the ledger. `None` if it never ran.
-    ///
-    /// If the job has a [key](Self::once_for), that is the last run for this key. The other options don't matter.
-    ///
-    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
-    /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
-    /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Ask the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
-    /// there.
-    ///
-    /// ```no_run
-    /// # use diesel::MysqlConnection;
-    /// # use diesel_named_lock::job::{JobError, JobState, SingletonJob};
-    /// fn health(conn: &mut MysqlConnection) -> Result<String, JobError> {
-    ///     let Some(last) = SingletonJob::new("shop:nightly-report")?.status(conn)? else { return Ok("never ran".into()) };
-    ///     let by = format!("process {} on {}", last.process_id, last.host);
-    ///     Ok(match last.state {
-    ///         JobState::Running => format!("running since {:?}, by {by}", last.started),
-    ///         JobState::Failed { ended, error, .. } => format!("failed at {ended:?}, by {by}: {error}"),
-    ///         state => format!("{state:?}, by {by}"),
-    ///     })
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns [`JobError::NoLedger`] or [`JobError::Ledger`], or the errors of invalid options.
-    #[cfg(feature = "blocking")]
-    pub fn status<C: AnyConnection>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
-        ready(self.last_run::<Blocking, C>(conn))
+    /// No job's name contains NUL, so no two pairs of job and key give the same text.
+    pub(super) fn key_lock(&self) -> Option<LockName> {
+        self.key.as_ref().filter(|_| self.has_key_lock).map(|key| LockName::hashed(&format!("{}\0{key}", self.name())))
     }
 }

@@ -6,286 +6,259 @@
 //! converts. The empty key is `x''`: a literal or parameter that is an empty string, MariaDB takes for NULL if the session's
 //! `sql_mode` has `EMPTY_STRING_IS_NULL`. All times are UTC, whatever the session's time zone is.
 
+use std::{
+    marker::PhantomData,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
 use diesel::{
-    Queryable,
-    deserialize::{FromSql, FromSqlRow},
-    query_builder::{AstPass, Query, QueryFragment},
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
-    sql_types::{BigInt, Binary, Bool, Datetime, Integer, Nullable, Unsigned},
+    sql_types::{BigInt, Binary, Bool, Datetime, Unsigned},
 };
 
-use super::server_time::ServerTime;
+use super::row::RowSqlType;
 use crate::{
-    driver::Driver,
-    statement::{backend::NamedLockBackend, not_cached, push_table},
+    name::LockName,
+    statement::{backend::NamedLockBackend, push_table},
 };
 
-/// The rows of one job, and of one of its keys if there is one.
+const NOW: &str = "UTC_TIMESTAMP(6)";
+
+/// A statement that returns rows of the SQL type `ST`, or a part of a statement.
+#[derive(Clone, PartialEq)]
+pub(super) struct Fragment<ST = ()>(Vec<Part>, PhantomData<ST>);
+
+#[derive(Clone, PartialEq)]
+enum Part {
+    Text(&'static str),
+    Bytes(Vec<u8>),
+    Number(u64),
+}
+
+/// Puts each of `values` in the place of a `?`.
+fn sql<const N: usize>(template: &'static str, values: [Fragment; N]) -> Fragment {
+    let mut values = values.into_iter();
+    let mut parts = Vec::new();
+    for text in template.split('?') {
+        parts.push(Part::Text(text));
+        parts.extend(values.next().into_iter().flat_map(|value| value.0));
+    }
+    Fragment(parts, PhantomData)
+}
+
+fn raw(text: &'static str) -> Fragment {
+    sql(text, [])
+}
+
+fn bytes(value: impl AsRef<[u8]>) -> Fragment {
+    Fragment(vec![Part::Bytes(value.as_ref().to_vec())], PhantomData)
+}
+
+/// A bare parameter inside `IF` would be a string.
+fn number(value: u64) -> Fragment {
+    sql("CAST(? AS UNSIGNED)", [Fragment(vec![Part::Number(value)], PhantomData)])
+}
+
+fn time(value: SystemTime) -> Fragment {
+    let micros = value.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
+    sql("(CAST('1970-01-01' AS DATETIME(6)) + INTERVAL ? MICROSECOND)", [number(micros)])
+}
+
+fn list(items: impl IntoIterator<Item = Fragment>) -> Fragment {
+    let parts = items.into_iter().flat_map(|item| sql(", ?", [item]).0);
+    Fragment(parts.skip(1).collect(), PhantomData)
+}
+
+impl Fragment {
+    fn returning<ST>(self) -> Fragment<ST> {
+        Fragment(self.0, PhantomData)
+    }
+}
+
+impl<DB: NamedLockBackend, ST> QueryFragment<DB> for Fragment<ST> {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        for part in &self.0 {
+            match part {
+                Part::Text(text) => push_table(&mut out, text),
+                Part::Bytes(bytes) => DB::bind::<Binary, _>(&mut out, bytes.as_slice())?,
+                Part::Number(number) => DB::bind::<Unsigned<BigInt>, _>(&mut out, number)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<ST> QueryId for Fragment<ST> {
+    type QueryId = ();
+    const HAS_STATIC_QUERY_ID: bool = false;
+}
+
+impl<ST> Query for Fragment<ST> {
+    type SqlType = ST;
+}
+
+/// Selects the row of a job, that of one of its keys, or both.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rows<'a> {
-    pub(crate) job: &'a [u8],
-    pub(crate) key: Option<&'a [u8]>,
+pub(super) struct Rows<'a> {
+    pub(super) job: &'a str,
+    pub(super) with_job_row: bool,
+    pub(super) key: Option<&'a str>,
 }
-
-/// Who runs the job, and which run it is: of all, and of those for the key.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Start<'a> {
-    pub(crate) host: &'a [u8],
-    pub(crate) process_id: u32,
-    pub(crate) runs: u64,
-    pub(crate) runs_of_key: u64,
-}
-
-/// One row, and what the server said along with it.
-#[derive(Debug, Queryable)]
-pub(crate) struct Entry {
-    key: Vec<u8>,
-    pub(crate) runs: u64,
-    pub(crate) started: ServerTime,
-    pub(crate) counts_from: ServerTime,
-    pub(crate) ended: Option<ServerTime>,
-    pub(crate) error: Option<LossyText>,
-    pub(crate) host: LossyText,
-    pub(crate) process_id: u32,
-    pub(crate) connection_id: u64,
-    pub(crate) now: ServerTime,
-    /// The connection id of this session.
-    own_id: u64,
-    autocommit: i64,
-    is_settled: bool,
-}
-
-/// Whatever was written there by hand is shown as well as it can be.
-#[derive(Debug, Clone, FromSqlRow)]
-#[diesel(sql_type = Binary)]
-pub(crate) struct LossyText(pub(crate) String);
-
-impl<DB: NamedLockBackend> FromSql<Binary, DB> for LossyText
-where
-    Vec<u8>: FromSql<Binary, DB>,
-{
-    fn from_sql(value: DB::RawValue<'_>) -> diesel::deserialize::Result<Self> {
-        let bytes = <Vec<u8> as FromSql<Binary, DB>>::from_sql(value)?;
-        Ok(Self(String::from_utf8_lossy(&bytes).into_owned()))
-    }
-}
-
-impl Entry {
-    /// Whether it is that of the key, and not that of the job.
-    pub(crate) fn is_for_key(&self) -> bool {
-        !self.key.is_empty()
-    }
-
-    pub(crate) fn key(&self) -> Option<String> {
-        self.is_for_key().then(|| String::from_utf8_lossy(&self.key).into_owned())
-    }
-
-    /// Whether this session wrote it.
-    pub(crate) fn is_own(&self) -> bool {
-        self.connection_id == self.own_id
-    }
-
-    /// Whether nobody held the job's lock when this was read, and nothing was read that is not committed.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.is_settled
-    }
-
-    /// Whether each statement of this session is committed by itself.
-    pub(crate) fn has_autocommit(&self) -> bool {
-        self.autocommit != 0
-    }
-}
-
-struct ReadRows<'a>(Rows<'a>);
-
-struct ReadAll;
-
-struct WriteStart<'a>(Rows<'a>, Start<'a>);
-
-struct WriteEnd<'a> {
-    rows: Rows<'a>,
-    error: Option<&'a [u8]>,
-}
-
-struct CountFromNow<'a>(Rows<'a>);
 
 impl Rows<'_> {
-    fn push_filter<'b, DB: NamedLockBackend>(&'b self, out: &mut AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql(" WHERE job = ");
-        DB::bind::<Binary, _>(out, self.job)?;
-        out.push_sql(" AND job_key IN (x'', ");
-        DB::bind::<Nullable<Binary>, _>(out, &self.key)?;
-        out.push_sql(")");
-        Ok(())
+    fn keys(self) -> impl Iterator<Item = Fragment> {
+        self.with_job_row.then(|| raw("x''")).into_iter().chain(self.key.map(bytes))
+    }
+
+    fn filter(self) -> Fragment {
+        sql("job = ? AND job_key IN (?)", [bytes(self.job), list(self.keys())])
     }
 }
 
-const COLUMNS: &str = "job_key, runs, started_at, counts_from, ended_at, CAST(error AS BINARY), CAST(host AS BINARY), \
-                       process_id, connection_id, UTC_TIMESTAMP(6), CONNECTION_ID(), @@autocommit";
-
-impl<DB: NamedLockBackend> QueryFragment<DB> for ReadRows<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("SELECT ");
-        out.push_sql(COLUMNS);
-        out.push_sql(", IS_USED_LOCK(");
-        DB::bind::<Binary, _>(&mut out, self.0.job)?;
-        // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the new name
-        // since 5.7.20, and only that one since 8.0.3.
-        push_table(
-            &mut out,
-            ") IS NULL AND (/*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED') \
-             FROM named_lock_ledger",
-        );
-        self.0.push_filter(&mut out)?;
-        // Both rows, also if `sql_select_limit` says less.
-        out.push_sql(" LIMIT 2");
-        Ok(())
-    }
+/// The start of a run.
+pub(super) struct Start {
+    /// `None` stands for the time of the statement.
+    pub(super) at: Option<SystemTime>,
+    pub(super) host: String,
+    pub(super) key_lock: Option<LockName>,
+    pub(super) is_upgraded: bool,
+    /// For the row of the job, and for that of the key.
+    pub(super) counts: [Counts; 2],
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for ReadAll {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        out.push_sql("SELECT job, ");
-        out.push_sql(COLUMNS);
-        // Whether the lock is free: not asked for, for a name that was written there by hand may be none.
-        push_table(&mut out, ", 0 FROM named_lock_ledger ORDER BY job, job_key");
-        // All rows, also if `sql_select_limit` says less.
-        out.push_sql(" LIMIT 18446744073709551615");
-        Ok(())
-    }
+/// These are values and not increments, so that the statement can be retried. `None` keeps the stored value, which the end of another key
+/// may be changing.
+pub(super) struct Counts {
+    pub(super) runs: u64,
+    pub(super) attempt: u64,
+    pub(super) succeeded: Option<SystemTime>,
+    pub(super) failures: Option<u64>,
 }
 
-impl WriteStart<'_> {
-    fn push_row<'b, DB: NamedLockBackend>(
-        &'b self,
-        out: &mut AstPass<'_, 'b, DB>,
-        key: Option<&'b [u8]>,
-    ) -> QueryResult<()> {
-        out.push_sql("(");
-        DB::bind::<Binary, _>(out, self.0.job)?;
-        out.push_sql(", ");
-        let runs = match key {
-            None => {
-                out.push_sql("x''");
-                &self.1.runs
-            }
-            Some(key) => {
-                DB::bind::<Binary, _>(out, key)?;
-                &self.1.runs_of_key
-            }
-        };
-        out.push_sql(", ");
-        DB::bind::<Unsigned<BigInt>, _>(out, runs)?;
-        out.push_sql(", UTC_TIMESTAMP(6), UTC_TIMESTAMP(6), ");
-        DB::bind::<Binary, _>(out, self.1.host)?;
-        out.push_sql(", ");
-        DB::bind::<Unsigned<Integer>, _>(out, &self.1.process_id)?;
-        out.push_sql(", CONNECTION_ID())");
-        Ok(())
-    }
+/// Each `SELECT` has a `LIMIT`, which overrides the session's `sql_select_limit`.
+pub(super) fn now() -> Fragment<Datetime> {
+    sql("SELECT ? LIMIT 1", [raw(NOW)]).returning()
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for WriteStart<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        let Start { host, process_id, runs, runs_of_key } = &self.1;
-        push_table(
-            &mut out,
-            "INSERT INTO named_lock_ledger \
-             (job, job_key, runs, started_at, counts_from, host, process_id, connection_id) VALUES ",
-        );
-        self.push_row(&mut out, None)?;
-        if let Some(key) = self.0.key {
-            out.push_sql(", ");
-            self.push_row(&mut out, Some(key))?;
+pub(super) fn read(rows: Rows<'_>) -> Fragment<RowSqlType> {
+    select(sql("IS_USED_LOCK(?) IS NULL", [bytes(rows.job)]), sql("WHERE ? LIMIT 2", [rows.filter()]))
+}
+
+pub(super) fn read_all() -> Fragment<RowSqlType> {
+    select(raw("0"), raw("ORDER BY job, job_key LIMIT 18446744073709551615"))
+}
+
+/// Reads both formats of the table: a natural join takes a column from its right side only if the left side lacks it.
+fn select(is_lock_free: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
+    // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the name
+    // `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
+    let select = "SELECT job, job_key, runs, started_at, counts_from, ended_at, CAST(error AS BINARY), CAST(host AS BINARY), \
+         process_id, connection_id, tracked_run, attempt, succeeded_at, failures, key_lock, waived_run, \
+         UTC_TIMESTAMP(6), CONNECTION_ID(), @@autocommit <> 0, \
+         /*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED', ? \
+         FROM named_lock_ledger NATURAL LEFT JOIN (SELECT NULL AS tracked_run, NULL AS attempt, NULL AS succeeded_at, \
+         NULL AS failures, NULL AS key_lock, NULL AS waived_run) AS missing ?";
+    sql(select, [is_lock_free, rest]).returning()
+}
+
+pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
+    let [of_job, of_key] = start.counts.each_ref().map(|counts| start_columns(start, counts));
+    let names = list(of_job.iter().map(|(name, _)| raw(name)));
+    let inserts = rows.keys().zip([&of_job, &of_key]).map(|(key, columns)| {
+        let values = columns.iter().map(|(_, value)| value.clone().unwrap_or(raw("DEFAULT")));
+        sql("(?, ?, ?)", [bytes(rows.job), key, list(values)])
+    });
+    let updates = of_job.iter().zip(&of_key).map(|((name, of_job), (_, of_key))| {
+        let value = |value: &Option<Fragment>| value.clone().unwrap_or(raw(name));
+        match rows.key.is_none() || of_job == of_key {
+            true => sql("? = ?", [raw(name), value(of_job)]),
+            false => sql("? = IF(job_key = x'', ?, ?)", [raw(name), value(of_job), value(of_key)]),
         }
-        // The numbers as they are to be, so that it can be asked again. Bare parameters inside IF would be strings.
-        out.push_sql(" ON DUPLICATE KEY UPDATE runs = IF(job_key = x'', CAST(");
-        DB::bind::<Unsigned<BigInt>, _>(&mut out, runs)?;
-        out.push_sql(" AS UNSIGNED), CAST(");
-        DB::bind::<Unsigned<BigInt>, _>(&mut out, runs_of_key)?;
-        out.push_sql(
-            " AS UNSIGNED)), started_at = UTC_TIMESTAMP(6), counts_from = UTC_TIMESTAMP(6), ended_at = NULL, \
-             error = NULL, host = ",
-        );
-        DB::bind::<Binary, _>(&mut out, *host)?;
-        out.push_sql(", process_id = ");
-        DB::bind::<Unsigned<Integer>, _>(&mut out, process_id)?;
-        out.push_sql(", connection_id = CONNECTION_ID()");
-        Ok(())
+    });
+    sql(
+        "INSERT INTO named_lock_ledger (job, job_key, ?) VALUES ? ON DUPLICATE KEY UPDATE ?",
+        [names, list(inserts), list(updates)],
+    )
+}
+
+fn start_columns(start: &Start, counts: &Counts) -> Vec<(&'static str, Option<Fragment>)> {
+    let at = start.at.map_or(raw(NOW), time);
+    let mut columns = vec![
+        ("runs", Some(number(counts.runs))),
+        ("started_at", Some(at.clone())),
+        ("counts_from", Some(at)),
+        ("ended_at", Some(raw("NULL"))),
+        ("error", Some(raw("NULL"))),
+        ("host", Some(bytes(&start.host))),
+        ("process_id", Some(number(std::process::id().into()))),
+        ("connection_id", Some(raw("CONNECTION_ID()"))),
+    ];
+    if start.is_upgraded {
+        columns.extend([
+            ("tracked_run", Some(number(counts.runs))),
+            ("attempt", Some(number(counts.attempt))),
+            ("succeeded_at", counts.succeeded.map(time)),
+            ("failures", counts.failures.map(number)),
+            ("key_lock", Some(start.key_lock.as_ref().map_or(raw("NULL"), |lock| bytes(lock.as_str())))),
+        ]);
     }
+    columns
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for WriteEnd<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        push_table(&mut out, "UPDATE named_lock_ledger SET ended_at = UTC_TIMESTAMP(6), error = ");
-        DB::bind::<Nullable<Binary>, _>(&mut out, &self.error)?;
-        self.rows.push_filter(&mut out)?;
-        out.push_sql(" AND connection_id = CONNECTION_ID()");
-        Ok(())
-    }
+/// Ends this session's run. Matches no row if another session has started a run since.
+pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fragment {
+    let tracked = match (is_upgraded, error) {
+        (false, _) => "",
+        (true, None) => "succeeded_at = UTC_TIMESTAMP(6), failures = 0, key_lock = NULL, ",
+        // A retry of the statement must not count the failure again.
+        (true, Some(_)) => "failures = failures + (ended_at IS NULL), key_lock = NULL, ",
+    };
+    sql(
+        "UPDATE named_lock_ledger SET ?ended_at = UTC_TIMESTAMP(6), error = ? WHERE ? AND connection_id = CONNECTION_ID()",
+        [raw(tracked), error.map_or(raw("NULL"), bytes), rows.filter()],
+    )
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for CountFromNow<'_> {
-    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        push_table(&mut out, "UPDATE named_lock_ledger SET counts_from = UTC_TIMESTAMP(6)");
-        self.0.push_filter(&mut out)?;
-        out.push_sql(" AND counts_from > UTC_TIMESTAMP(6)");
-        Ok(())
-    }
+/// Counts the end of a run under `key_lock` in the row of its job. That row ends too, unless another key has started since.
+pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>) -> Fragment {
+    let is_own = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
+    let result = match error {
+        None => raw("succeeded_at = UTC_TIMESTAMP(6), failures = 0"),
+        Some(error) => {
+            sql("failures = failures + 1, error = IF(?, ?, CAST(error AS BINARY))", [is_own(), bytes(error)])
+        }
+    };
+    sql(
+        "UPDATE named_lock_ledger SET ?, ended_at = IF(?, UTC_TIMESTAMP(6), ended_at), key_lock = IF(?, NULL, key_lock) \
+         WHERE job = ? AND job_key = x''",
+        [result, is_own(), is_own(), bytes(job)],
+    )
 }
 
-type EntrySqlType = (
-    Binary,
-    Unsigned<BigInt>,
-    Datetime,
-    Datetime,
-    Nullable<Datetime>,
-    Nullable<Binary>,
-    Binary,
-    Unsigned<Integer>,
-    Unsigned<BigInt>,
-    Datetime,
-    Unsigned<BigInt>,
-    BigInt,
-    Bool,
-);
-
-impl Query for ReadRows<'_> {
-    type SqlType = EntrySqlType;
+/// Lets runs that seem to start in the future, because the clock was set back, count from now on.
+pub(super) fn count_from_now(rows: Rows<'_>) -> Fragment {
+    sql("UPDATE named_lock_ledger SET counts_from = LEAST(counts_from, UTC_TIMESTAMP(6)) WHERE ?", [rows.filter()])
 }
 
-impl Query for ReadAll {
-    type SqlType = (Binary, EntrySqlType);
+pub(super) fn make_due(rows: Rows<'_>) -> Fragment {
+    sql("UPDATE named_lock_ledger SET waived_run = runs WHERE ?", [rows.filter()])
 }
 
-not_cached!(ReadRows<'_>, ReadAll, WriteStart<'_>, WriteEnd<'_>, CountFromNow<'_>);
-
-/// Those of the rows that there are.
-pub(crate) async fn read<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<Vec<Entry>> {
-    D::rows(conn, ReadRows(rows)).await
+/// Reads the next 500 old keys without locking them, and whether each has ended.
+pub(super) fn old_keys(job: &str, before: SystemTime, after_key: Option<&[u8]>) -> Fragment<(Binary, Bool)> {
+    let select = "SELECT job_key, ended_at IS NOT NULL FROM named_lock_ledger WHERE ? AND job_key > ? ORDER BY job_key LIMIT 500";
+    sql(select, [is_old(job, before), after_key.map_or(raw("x''"), bytes)]).returning()
 }
 
-/// All rows, each with its job: by job, that of the job before those of its keys.
-pub(crate) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<(LossyText, Entry)>> {
-    D::rows(conn, ReadAll).await
+/// Checks the age again, because a key may have been started since it was read. A table scan would lock the rows of other jobs.
+pub(super) fn remove_keys(job: &str, before: SystemTime, keys: &[Vec<u8>]) -> Fragment {
+    sql(
+        "DELETE named_lock_ledger FROM named_lock_ledger FORCE INDEX (PRIMARY) WHERE ? AND job_key IN (?)",
+        [is_old(job, before), list(keys.iter().map(bytes))],
+    )
 }
 
-/// Writes that a run begins.
-pub(crate) async fn write_start<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, start: Start<'_>) -> QueryResult<()> {
-    D::change(conn, WriteStart(rows, start)).await.map(drop)
-}
-
-/// Writes how this session's run ended. Returns the number of rows: 0 if the last run that the ledger knows is not of this
-/// session.
-pub(crate) async fn write_end<D: Driver<C>, C>(
-    conn: &mut C,
-    rows: Rows<'_>,
-    error: Option<&[u8]>,
-) -> QueryResult<usize> {
-    D::change(conn, WriteEnd { rows, error }).await
-}
-
-/// After the clock was set back: runs that seem to begin in the future count from now on.
-pub(crate) async fn count_from_now<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> QueryResult<()> {
-    D::change(conn, CountFromNow(rows)).await.map(drop)
+fn is_old(job: &str, before: SystemTime) -> Fragment {
+    sql("job = ? AND COALESCE(ended_at, started_at) < ?", [bytes(job), time(before)])
 }

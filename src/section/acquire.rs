@@ -56,7 +56,7 @@ impl Request {
 }
 
 /// Refuses a connection on which a section can't begin, without I/O.
-fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<(), NamedLockError> {
+pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<(), NamedLockError> {
     match D::depth(conn) {
         Ok(0) => Ok(()),
         Ok(depth) => Err(NamedLockError::OpenTransaction { name: name.clone(), depth }),

@@ -8,9 +8,9 @@ use diesel_named_lock::{
     job::{JobError, SingletonJob},
 };
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
-use crate::database::*;
+use crate::{cost::counted, database::*};
 
 fn bad_jobs() -> Vec<SingletonJob> {
     let job = job("bad");
@@ -46,6 +46,41 @@ fn bad_options_are_refused_before_any_io() {
         assert!(refused.to_string().contains(bad.name().as_str()), "{refused}");
         assert_eq!(bad.status(&mut conn).unwrap_err().to_string(), refused.to_string());
     }
+}
+
+#[test]
+fn invalid_periods_retries_and_combinations_are_refused_before_any_io() {
+    let (mut conn, job) = (connect(), || job("invalid"));
+    let daily = || job().once_per(DAY);
+    for (bad, expected) in [
+        (job().once_per(Duration::ZERO), "invalid period 0ns"),
+        (job().once_per(SECOND / 3), "invalid period 333.3"),
+        (job().once_per(SingletonJob::MAX_INTERVAL + SECOND), "invalid period"),
+        (daily().offset(DAY), "invalid offset 86400s"),
+        (daily().offset(SECOND / 3), "invalid offset"),
+        (job().offset(HOUR), "`offset` needs `once_per`"),
+        (daily().once_for(1), "`once_per` excludes"),
+        (daily().at_most_every(HOUR), "`once_per` excludes"),
+        (daily().lock_per_key(), "`lock_per_key` needs"),
+        (job().once_for(1).lock_per_key().at_most_every(HOUR), "`lock_per_key` excludes"),
+        (daily().max_attempts(0), "at least 1"),
+        (daily().retry_backoff(Duration::ZERO, HOUR), "invalid backoff"),
+        (daily().retry_backoff(HOUR, MINUTE), "invalid backoff"),
+        (daily().retry_backoff(HOUR, Duration::MAX), "invalid backoff"),
+        (daily().max_attempts(2).no_retry_after_failure(), "`no_retry_after_failure` excludes"),
+        (job().max_attempts(2), "retries need"),
+        (daily().idle_limit(Duration::ZERO), "invalid idle limit"),
+    ] {
+        let error = bad.check().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(counted(&mut conn, |conn| assert_eq!(run(&bad, conn).unwrap_err().to_string(), error)), 0);
+    }
+}
+
+#[test]
+fn inside_test_transaction_the_error_names_the_fix() {
+    let error = connect().test_transaction(|conn| QueryResult::Ok(run(&job("test"), conn).unwrap_err()));
+    assert!(error.to_string().contains("replace `test_transaction` by `begin_test_transaction`"), "{error}");
 }
 
 #[test]
@@ -97,8 +132,8 @@ fn without_a_database_or_the_right_to_read_the_ledger_there_is_none() {
     let create =
         format!("CREATE USER '{account}'@'localhost'; GRANT INSERT ON {}.* TO '{account}'@'localhost'", database.name);
     connect().batch_execute(&create).expect("an account");
-    let mut few = MysqlConnection::establish(&database.url.replacen("root", account, 1)).expect("a connection");
-    let mut none = MysqlConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
+    let mut few = DbConnection::establish(&database.url.replacen("root", account, 1)).expect("a connection");
+    let mut none = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
     for conn in [&mut few, &mut none] {
         let job = job("unreadable").at_most_every(HOUR);
         assert!(matches!(run(&job, conn), Err(JobError::NoLedger { .. })));

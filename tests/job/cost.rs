@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel::{prelude::*, sql_query};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::database::*;
 
@@ -16,7 +16,7 @@ struct Counter {
 }
 
 /// Statements executed and prepared: what the client waits for.
-fn round_trips(conn: &mut MysqlConnection) -> u64 {
+fn round_trips(conn: &mut DbConnection) -> u64 {
     let query = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')";
     let rows: Vec<Counter> = sql_query(query).load(conn).unwrap();
     assert_eq!(rows.len(), 2);
@@ -24,7 +24,7 @@ fn round_trips(conn: &mut MysqlConnection) -> u64 {
 }
 
 /// How many round trips `work` takes, without those of the counting.
-pub fn counted(conn: &mut MysqlConnection, work: impl FnOnce(&mut MysqlConnection)) -> u64 {
+pub fn counted(conn: &mut DbConnection, work: impl FnOnce(&mut DbConnection)) -> u64 {
     let first = round_trips(conn);
     let second = round_trips(conn);
     work(conn);
@@ -74,4 +74,12 @@ fn the_status_of_a_run_that_has_not_ended_takes_three_round_trips_and_six_if_it_
     assert_eq!(status(JobState::Abandoned), 6);
     let running = job.run(&mut database.connect(), |_| Ok::<_, JobError>(status(JobState::Running)));
     assert_eq!(running.unwrap(), JobOutcome::Ran(3));
+}
+
+#[test]
+fn a_lock_per_key_adds_five_round_trips_to_a_run_and_none_if_it_is_not_due() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("cost_keys").lock_per_key());
+    let costs = [1, 2, 2].map(|key| counted(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
+    assert_eq!(costs[1..], [18, 3]);
 }

@@ -2,25 +2,35 @@
 
 use std::time::{Duration, SystemTime};
 
-use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_named_lock::job::{JobError, JobOutcome, JobState, JobStatus, SingletonJob};
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, JobOutcome, JobRun, JobState, JobStatus, SingletonJob};
 pub use testkit::database::{Database, database};
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 pub const UP: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql");
+pub const UPGRADE: &str = include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql");
 const DOWN: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/down.sql");
 
+pub const SECOND: Duration = Duration::from_secs(1);
+pub const MINUTE: Duration = Duration::from_secs(60);
 pub const HOUR: Duration = Duration::from_secs(3600);
+pub const DAY: Duration = Duration::from_secs(86_400);
 
 pub fn database_with_ledger() -> Database {
     let database = database();
-    database.connect().batch_execute(UP).expect("the migration");
+    database.connect().batch_execute(&[UP, UPGRADE].concat()).expect("the migrations");
     database
 }
 
 pub trait Ledger {
     /// The last run of the job, which there is, as another session sees it.
     fn status(&self, job: &SingletonJob) -> JobStatus;
+
+    /// The last success, and the failures since.
+    fn health(&self, job: &SingletonJob) -> (Option<SystemTime>, u64) {
+        let status = self.status(job);
+        (status.last_success, status.failures)
+    }
 
     fn undo_migration(&self);
 }
@@ -42,12 +52,31 @@ pub fn job(what: &str) -> SingletonJob {
 }
 
 /// Runs the job with work that does nothing but succeed.
-pub fn run(job: &SingletonJob, conn: &mut MysqlConnection) -> Result<JobOutcome<()>, JobError> {
+pub fn run(job: &SingletonJob, conn: &mut DbConnection) -> Result<JobOutcome<()>, JobError> {
     job.run(conn, |_| Ok(()))
 }
 
+/// Runs a job that must be due, and returns what its closure was told.
+#[track_caller]
+pub fn ran(job: &SingletonJob, conn: &mut DbConnection) -> JobRun {
+    match job.run_with(conn, |_, run| Ok::<_, JobError>(run)) {
+        Ok(JobOutcome::Ran(run)) => run,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Calls `meanwhile` during a successful run on a new connection.
+#[track_caller]
+pub fn during(job: &SingletonJob, database: &Database, meanwhile: impl FnOnce()) {
+    let outcome = job.run(&mut database.connect(), |_| {
+        meanwhile();
+        Ok::<_, JobError>(())
+    });
+    assert_eq!(outcome.unwrap(), RAN);
+}
+
 /// Runs the job with work that fails.
-pub fn fail(job: &SingletonJob, conn: &mut MysqlConnection) {
+pub fn fail(job: &SingletonJob, conn: &mut DbConnection) {
     let failed = job.run(conn, |_| Err::<(), _>(JobError::from(diesel::result::Error::NotFound)));
     assert!(failed.is_err(), "{failed:?}");
 }
@@ -62,7 +91,7 @@ pub fn abandon(job: &SingletonJob, database: &Database) {
         Ok::<_, JobError>(())
     });
     assert!(lost.is_err(), "{lost:?}");
-    wait_until("the lock to be free", || holder(job.name().as_str()).is_none());
+    wait_until("the lock to be free", || holder(job.lock_name().as_str()).is_none());
     assert_eq!(database.status(job).state, JobState::Abandoned);
 }
 
@@ -74,10 +103,29 @@ pub fn not_before(next: SystemTime) -> JobOutcome<()> {
 
 pub const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
 
-/// Sets this session's clock: so long after a day in 2030.
-pub fn set_clock(conn: &mut MysqlConnection, after: Duration) -> SystemTime {
-    let since_1970 = Duration::from_secs(1_900_000_000) + after;
-    let set = format!("SET timestamp = {}.{:06}", since_1970.as_secs(), since_1970.subsec_micros());
-    conn.batch_execute(&set).expect("the session's clock");
-    SystemTime::UNIX_EPOCH + since_1970
+pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 4";
+
+/// Returns once the server has ended an idle session with a longer timeout than [`SHORT_WAIT_TIMEOUT`].
+pub fn outlast_wait_timeout() {
+    let name = fresh("idle");
+    let mut idle = hold_elsewhere(&name);
+    idle.conn.batch_execute("SET wait_timeout = 5").unwrap();
+    assert_eq!(get_lock(&mut connect(), &name, 240), Some(1));
+}
+
+/// A midnight in 2030, in UTC.
+const MIDNIGHT: Duration = Duration::from_secs(1_900_022_400);
+
+pub fn time(after: Duration) -> SystemTime {
+    SystemTime::UNIX_EPOCH + MIDNIGHT + after
+}
+
+/// Sets this session's clock to so long after [`MIDNIGHT`].
+pub fn set_clock(conn: &mut DbConnection, after: Duration) -> SystemTime {
+    conn.batch_execute(&clock_at(after)).expect("the session's clock");
+    time(after)
+}
+
+pub fn clock_at(after: Duration) -> String {
+    format!("SET timestamp = {}.{:06}", (MIDNIGHT + after).as_secs(), after.subsec_micros())
 }

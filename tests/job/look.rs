@@ -6,7 +6,7 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 
-use testkit::world::*;
+use testkit::{backend::DbConnection, world::*};
 
 use crate::{cost::counted, database::*};
 
@@ -103,7 +103,7 @@ fn sessions_that_read_what_is_not_committed_ask_under_the_lock() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), done(&database));
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
-    let look = |conn: &mut MysqlConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
+    let look = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
     look(&mut conn);
     assert_eq!(counted(&mut conn, look), 7);
 }
@@ -115,7 +115,7 @@ fn after_a_run_that_never_ended_the_job_is_asked_for_under_the_lock() {
     let job = job("never_ended").at_most_every(HOUR).retry_abandoned_after(HOUR);
     abandon(&job, &database);
     let mut conn = database.connect();
-    let look = |conn: &mut MysqlConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
+    let look = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
     look(&mut conn);
     assert_eq!(counted(&mut conn, look), 7);
     assert_eq!(database.status(&job).state, JobState::Abandoned);

@@ -2,9 +2,12 @@
 
 use std::{thread, time::Duration};
 
-use diesel::{MysqlConnection, prelude::*};
+use diesel::prelude::*;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-use testkit::child::{self, Child};
+use testkit::{
+    backend::DbConnection,
+    child::{self, Child},
+};
 
 use crate::database::*;
 
@@ -38,7 +41,7 @@ pub fn be_a_machine() -> Option<()> {
     let arguments = child::arguments()?;
     let [url, name, work] = &arguments[..] else { panic!("three arguments: {arguments:?}") };
     let work = Duration::from_millis(work.parse().expect("a number"));
-    let mut conn = MysqlConnection::establish(url).expect("a connection");
+    let mut conn = DbConnection::establish(url).expect("a connection");
     let job = SingletonJob::new(name).expect("a valid name").at_most_every(HOUR);
     child::say("ready");
     child::go();

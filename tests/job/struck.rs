@@ -10,7 +10,7 @@ use diesel_named_lock::{
     NamedLockError,
     job::{JobError, JobOutcome, JobState},
 };
-use testkit::{striking::Striking, world::*};
+use testkit::{backend::DbConnection, striking::Striking, world::*};
 
 use crate::database::*;
 
@@ -20,9 +20,9 @@ const TIMES: [u32; 3] = [1, 2, 9];
 const STATEMENTS: [&str; 4] =
     ["FROM named_lock_ledger", "INSERT INTO named_lock_ledger", "UPDATE named_lock_ledger", "COMMIT"];
 
-fn through_a_proxy(database: &Database) -> (Striking, MysqlConnection) {
+fn through_a_proxy(database: &Database) -> (Striking, DbConnection) {
     let proxy = Striking::to(&database.tcp_url());
-    let conn = MysqlConnection::establish(proxy.url()).expect("a connection");
+    let conn = DbConnection::establish(proxy.url()).expect("a connection");
     (proxy, conn)
 }
 
@@ -159,4 +159,21 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
     });
     println!("{ran} ran, {failed} were struck at their lock");
     assert!(ran > 0);
+}
+
+#[test]
+fn a_failure_counts_once_although_its_statements_are_interrupted_after_their_effect() {
+    let database = database_with_ledger();
+    let (proxy, mut conn) = through_a_proxy(&database);
+    for statement in STATEMENTS {
+        for all_keys in [job("twice"), job("twice").lock_per_key()] {
+            let job = all_keys.clone().once_for(1).max_attempts(3);
+            for failures in 1..=2 {
+                proxy.strike_after(statement);
+                fail(&job, &mut conn);
+                assert_eq!([&job, &all_keys].map(|job| database.status(job).failures), [failures; 2], "{statement}");
+            }
+            assert_eq!(ran(&job, &mut conn).attempt, 3, "{statement}");
+        }
+    }
 }

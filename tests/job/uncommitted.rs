@@ -7,21 +7,24 @@ use std::{
 };
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockConnection,
     job::{JobError, JobOutcome, JobState},
 };
 use test_server::Server;
 
-use testkit::world::*;
+use testkit::{
+    backend::{AsyncDbConnection, Db, DbConnection},
+    world::*,
+};
 
 use crate::{
     database::*,
     machine::{go_in_turn, machine_at},
 };
 
-fn uncommitted(database: &Database) -> MysqlConnection {
+fn uncommitted(database: &Database) -> DbConnection {
     let mut conn = database.connect();
     conn.batch_execute("SET autocommit = 0").unwrap();
     conn
@@ -46,7 +49,7 @@ fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
 #[test]
 fn of_three_machines_on_a_server_without_autocommit_one_runs_the_job() {
     let server = Server::start(server().product()).expect("a server");
-    let mut conn = MysqlConnection::establish(server.url()).expect("a connection");
+    let mut conn = DbConnection::establish(server.url()).expect("a connection");
     conn.batch_execute(UP).expect("the migration");
     conn.batch_execute("SET GLOBAL autocommit = 0").expect("a setting");
     let job = job("global");
@@ -90,7 +93,7 @@ fn what_work_that_succeeds_leaves_uncommitted_is_committed_with_its_end() {
 fn what_work_that_fails_leaves_uncommitted_is_rolled_back_and_the_failure_is_recorded() {
     let database = database_with_ledger();
     with_table(&database);
-    let leave = |conn: &mut MysqlConnection, before: &str| {
+    let leave = |conn: &mut DbConnection, before: &str| {
         conn.batch_execute(before).and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
     };
     for before in ["BEGIN", "SET autocommit = 0"] {
@@ -140,7 +143,7 @@ fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
 #[test]
 fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
     let server = Server::start(server().product()).expect("a server");
-    let connect = || MysqlConnection::establish(server.url()).expect("a connection");
+    let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut backup, job) = (connect(), connect(), job("not_committed").at_most_every(HOUR));
     conn.batch_execute(UP).and_then(|()| conn.batch_execute("CREATE TABLE written (id INT)")).unwrap();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
@@ -181,7 +184,7 @@ fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back
 #[test]
 fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_run() {
     let server = Server::start(server().product()).expect("a server");
-    let connect = || MysqlConnection::establish(server.url()).expect("a connection");
+    let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut backup, mut onlooker) = (connect(), connect(), connect());
     conn.batch_execute(UP).and_then(|()| conn.batch_execute("CREATE TABLE written (id INT)")).unwrap();
     let (block, end): (&[&str], _) = match is_mysql() {
@@ -230,11 +233,11 @@ fn a_job_whose_end_meets_a_deadlock_has_lost_what_it_wrote_and_is_not_said_to_ha
     let database = database_with_ledger();
     end_in_deadlock(
         &database,
-        &mut AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(&database.tcp_url()).unwrap(),
+        &mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(&database.tcp_url()).unwrap(),
     );
 }
 
-fn end_in_deadlock<C: NamedLockConnection>(database: &Database, conn: &mut C) {
+fn end_in_deadlock<C: NamedLockConnection<Db>>(database: &Database, conn: &mut C) {
     let job = job("deadlock").at_most_every(HOUR);
     with_table(database);
     let mut other = database.connect();

@@ -2,7 +2,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger};
-use testkit::striking::Striking;
+use testkit::{backend::DbConnection, striking::Striking};
 
 use crate::database::*;
 
@@ -62,14 +62,15 @@ fn it_is_whole_whatever_limit_the_session_has_and_also_after_a_strike() {
     let proxy = Striking::to(&database.tcp_url());
     let mut conn = diesel::Connection::establish(proxy.url()).expect("a connection");
     proxy.strike(2, "FROM named_lock_ledger");
-    assert_eq!(read_ledger::<diesel::MysqlConnection>(&mut conn).unwrap().len(), 6);
+    assert_eq!(read_ledger::<DbConnection>(&mut conn).unwrap().len(), 6);
     assert_eq!(proxy.struck(), 2);
 }
 
 #[test]
 fn a_name_that_was_written_there_by_hand_and_is_none_is_shown_too() {
     let database = database_with_ledger();
-    let insert = "INSERT INTO named_lock_ledger VALUES
+    let insert = "INSERT INTO named_lock_ledger
+         (job, job_key, runs, started_at, counts_from, ended_at, error, host, process_id, connection_id) VALUES
                   (x'ff', x'', 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6), NULL, NULL, 'host', 1, 1),
                   (REPEAT('x', 100), x'fe', 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6), NULL, NULL, 'host', 1, 1)";
     database.connect().batch_execute(insert).unwrap();

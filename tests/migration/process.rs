@@ -5,6 +5,7 @@ use diesel_migrations::FileBasedMigrations;
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
 use testkit::{
+    backend::DbConnection,
     child::{self, Child},
     world::{PATIENCE, id},
 };
@@ -25,7 +26,7 @@ fn a_process_alone_runs_every_migration() {
 
 /// In a child: prints the connection's id, waits until it may continue, migrates, and prints the outcome.
 fn migrate(arguments: &[String]) {
-    let mut conn = MysqlConnection::establish(&arguments[0]).expect("a connection");
+    let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     let source = FileBasedMigrations::from_path(&arguments[1]).expect("a folder of migrations");
     child::say(id(&mut conn));
     child::go();

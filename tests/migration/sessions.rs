@@ -15,14 +15,17 @@ use std::{
 use diesel::{
     connection::{AnsiTransactionManager, BoxableConnection, SimpleConnection, TransactionManager},
     migration::{Migration, MigrationMetadata, MigrationName, MigrationSource, Result as AnyResult},
-    mysql::Mysql,
     prelude::*,
 };
 use diesel_named_lock::{
     NamedLockExt,
     migration::{self, MigrationError, MigrationExt},
 };
-use testkit::{striking::Striking, world::*};
+use testkit::{
+    backend::{Db, DbConnection},
+    striking::Striking,
+    world::*,
+};
 
 use crate::stage::*;
 
@@ -109,7 +112,7 @@ fn the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it(
     let database = database();
     let migrations = migrations(&[("1_bound", "CREATE TABLE bound AS SELECT @@wait_timeout AS seconds", "")]);
     let mut conn = database.connect();
-    let timeout = |conn: &mut MysqlConnection| number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number");
+    let timeout = |conn: &mut DbConnection| number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number");
     let before = timeout(&mut conn);
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     let bound = number(&mut conn, "SELECT CAST(seconds AS SIGNED) AS number FROM bound");
@@ -162,19 +165,19 @@ fn the_pool_keeps_a_connection_on_which_there_was_nothing_to_run() {
 /// A migration in Rust that panics.
 struct Panics;
 
-impl MigrationSource<Mysql> for Panics {
-    fn migrations(&self) -> AnyResult<Vec<Box<dyn Migration<Mysql>>>> {
+impl MigrationSource<Db> for Panics {
+    fn migrations(&self) -> AnyResult<Vec<Box<dyn Migration<Db>>>> {
         Ok(vec![Box::new(Self)])
     }
 }
 
-impl Migration<Mysql> for Panics {
-    fn run(&self, conn: &mut dyn BoxableConnection<Mysql>) -> AnyResult<()> {
+impl Migration<Db> for Panics {
+    fn run(&self, conn: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
         conn.batch_execute("SET foreign_key_checks = 0")?;
         panic!("on purpose")
     }
 
-    fn revert(&self, _: &mut dyn BoxableConnection<Mysql>) -> AnyResult<()> {
+    fn revert(&self, _: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
         Ok(())
     }
 
@@ -230,7 +233,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     assert_free(&lock_name(&database));
 }
 
-fn is_marked(conn: &mut MysqlConnection) -> bool {
+fn is_marked(conn: &mut DbConnection) -> bool {
     AnsiTransactionManager::is_broken_transaction_manager(conn)
 }
 
@@ -281,7 +284,7 @@ fn migrations_run_however_often_a_statement_of_this_crate_is_struck() {
     for (statement, times) in ["DATABASE()", "COMMIT AND NO CHAIN"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t))) {
         let (database, migrations) = (database(), three_tables());
         let proxy = Striking::to(&database.tcp_url());
-        let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+        let mut conn = DbConnection::establish(proxy.url()).unwrap();
         proxy.strike(times, statement);
         let ran = conn.run_pending_migrations_locked(source(&migrations), SOON);
         let ran = ran.unwrap_or_else(|error| panic!("{statement} struck {times} times: {error}"));

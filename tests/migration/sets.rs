@@ -1,27 +1,24 @@
 //! This crate's migrations beside those of an application.
 
-use diesel::{
-    migration::{self, Migration, MigrationSource},
-    mysql::Mysql,
-};
+use diesel::migration::{self, Migration, MigrationSource};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MIGRATIONS, MigrationError, MigrationExt};
 
-use testkit::world::*;
+use testkit::{backend::Db, world::*};
 
 use crate::stage::*;
 
 struct All(FileBasedMigrations);
 
-impl MigrationSource<Mysql> for All {
-    fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Mysql>>>> {
+impl MigrationSource<Db> for All {
+    fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Db>>>> {
         let mut all = MIGRATIONS.migrations()?;
         all.extend(self.0.migrations()?);
         Ok(all)
     }
 }
 
-fn ours() -> Vec<Box<dyn Migration<Mysql>>> {
+fn ours() -> Vec<Box<dyn Migration<Db>>> {
     MIGRATIONS.migrations().unwrap()
 }
 

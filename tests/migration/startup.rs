@@ -3,26 +3,30 @@
 use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockError,
     migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{formats::*, world::*};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    formats::*,
+    world::*,
+};
 
 use crate::stage::*;
 
-fn wrapper(database: &Database) -> AsyncConnectionWrapper<AsyncMysqlConnection> {
+fn wrapper(database: &Database) -> AsyncConnectionWrapper<AsyncDbConnection> {
     AsyncConnectionWrapper::establish(&database.tcp_url()).unwrap()
 }
 
-fn run_both(conn: &mut impl MigrationExt, is_crate_first: bool) {
+fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
     for is_crate in [is_crate_first, !is_crate_first] {
         let ran = match is_crate {
             true => conn.run_pending_migrations_locked(MIGRATIONS, SOON),
             false => conn.run_pending_migrations_locked(source(&three_tables()), SOON),
         };
-        assert_eq!(ran.unwrap().len(), 3);
+        assert_eq!(ran.unwrap().len(), if is_crate { 4 } else { 3 });
     }
 }
 
@@ -54,7 +58,7 @@ fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
     let outcome = wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON);
     assert!(matches!(outcome, Err(MigrationError::Failed { .. })), "{outcome:?}");
     old.batch_execute("COMMIT").unwrap();
-    assert_eq!(wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 1);
+    assert_eq!(wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 2);
 }
 
 #[test]

@@ -5,30 +5,34 @@ use diesel::{
     dsl::count_star,
     prelude::*,
 };
-use diesel_async::{AsyncMysqlConnection, async_connection_wrapper::AsyncConnectionWrapper};
+use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockError, NamedLockExt,
     fence::{self, FenceError},
     job::{JobError, JobOutcome, SingletonJob, read_ledger},
     migration::{MIGRATIONS, MigrationExt},
 };
-use testkit::{striking::Striking, world::*};
+use testkit::{
+    backend::{AsyncDbConnection, Db, DbConnection},
+    striking::Striking,
+    world::*,
+};
 
 use crate::stage::*;
 
 #[test]
 fn migrations_jobs_and_tokens_are_those_of_the_current_database() {
     serve_three_tenants(&mut connect());
-    serve_three_tenants(&mut AsyncConnectionWrapper::<AsyncMysqlConnection>::establish(server().tcp_url()).unwrap());
+    serve_three_tenants(&mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(server().tcp_url()).unwrap());
 }
 
-fn serve_three_tenants(conn: &mut impl MigrationExt) {
+fn serve_three_tenants(conn: &mut impl MigrationExt<Db>) {
     let (tenants, name) = ([(); 3].map(|()| database()), fresh("tenants"));
     for round in 1..=2 {
         for tenant in &tenants {
             conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
             conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
-            assert_eq!(applied(tenant).len(), 3);
+            assert_eq!(applied(tenant).len(), 4);
             assert_eq!(read_ledger(conn).unwrap().is_empty(), round == 1);
             let job = SingletonJob::new(&name).unwrap().once_for(round);
             assert_eq!(job.run(conn, |_| Ok::<_, JobError>(())).unwrap(), JobOutcome::Ran(()));
@@ -55,7 +59,7 @@ fn the_statement_cache_stays_on_or_off_after_a_failed_statement() {
     for (size, expected) in [(CacheSize::Disabled, [0, 1]), (CacheSize::Unbounded, [0, 0])] {
         for statement in ["GET_LOCK(", "RELEASE_LOCK("] {
             let proxy = Striking::to(&tenants[0].tcp_url());
-            let mut conn = MysqlConnection::establish(proxy.url()).unwrap();
+            let mut conn = DbConnection::establish(proxy.url()).unwrap();
             conn.set_prepared_statement_cache_size(size);
             proxy.strike(1, statement);
             let _ = conn.with_named_lock(fresh("cache"), SOON, |_| Ok::<_, NamedLockError>(()));

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use diesel::{connection::SimpleConnection, migration::MigrationSource, mysql::Mysql, prelude::*};
+use diesel::{connection::SimpleConnection, migration::MigrationSource, prelude::*};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::{
     LockName, NamedLock, NamedLockExt,
@@ -10,7 +10,11 @@ use diesel_named_lock::{
     job::{JobError, JobOutcome, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
-use testkit::{formats::*, world::*};
+use testkit::{
+    backend::{Db, DbConnection},
+    formats::*,
+    world::*,
+};
 
 use crate::stage::*;
 
@@ -31,7 +35,7 @@ fn upgrade_by_copied_folders(database: &Database) {
     database.connect().run_pending_migrations(FileBasedMigrations::from_path("migrations").unwrap()).unwrap();
 }
 
-fn run_sql_of(page: &str, conn: &mut MysqlConnection) {
+fn run_sql_of(page: &str, conn: &mut DbConnection) {
     let (_, rest) = page.split_once("```sql\n").expect("SQL in the page");
     conn.batch_execute(rest.split_once("```").expect("its end").0).unwrap();
 }
@@ -46,7 +50,7 @@ fn an_upgrade_keeps_every_row_of_each_release() {
             assert_eq!((before.len(), &before), (5, &stored_rows(&database)), "{release}");
             assert_eq!(checked_token(&database).unwrap(), 4);
             let run = |key| {
-                let job = SingletonJob::new("invoices").unwrap().once_for(key);
+                let job = SingletonJob::new("invoices").unwrap().once_for(key).lock_per_key();
                 job.run(&mut database.connect(), |_| Ok::<_, JobError>(())).unwrap()
             };
             assert!(matches!((run("monday"), run("tuesday")), (JobOutcome::NotDue { .. }, JobOutcome::Ran(()))));
@@ -63,7 +67,7 @@ fn tables_that_were_made_by_hand_are_adopted() {
         assert_eq!(checked_token(&database).unwrap(), 4);
     }
     let database = database();
-    for migration in MigrationSource::<Mysql>::migrations(&MIGRATIONS).unwrap() {
+    for migration in MigrationSource::<Db>::migrations(&MIGRATIONS).unwrap() {
         migration.run(&mut database.connect()).unwrap();
     }
     assert_eq!(checked_token(&database).unwrap(), 1);
@@ -81,11 +85,11 @@ fn the_sql_of_the_upgrade_guide_works_and_migrations_can_follow() {
 }
 
 #[test]
-fn an_application_that_dropped_the_unused_fence_table_still_starts() {
+fn an_application_that_dropped_the_unused_tables_still_starts() {
     let database = database_of("915f84b");
-    database.connect().batch_execute("DROP TABLE named_lock_fences").unwrap();
+    database.connect().batch_execute("DROP TABLE named_lock_fences, named_lock_ledger").unwrap();
     upgrade(&database);
-    assert_eq!(applied(&database).len(), 3);
+    assert_eq!(applied(&database).len(), 4);
 }
 
 #[test]
@@ -97,16 +101,18 @@ fn a_check_on_the_first_format_names_the_fix() {
 
 #[test]
 fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
-    let database = database_of(FIRST_RELEASE);
-    let (mut old, mut new) = (database.connect(), database.connect());
-    old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token WHERE name = 'report'").unwrap();
-    let upgrading = thread::spawn(move || new.run_pending_migrations_locked(MIGRATIONS, SOON));
-    wait_until("the upgrade to give up", || upgrading.is_finished());
-    let error = upgrading.join().unwrap().unwrap_err().to_string();
-    assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
-    old.batch_execute("COMMIT").unwrap();
-    upgrade(&database);
-    assert_eq!(checked_token(&database).unwrap(), 4);
+    for table in ["named_lock_fences", "named_lock_ledger"] {
+        let database = database_of(FIRST_RELEASE);
+        let (mut old, mut new) = (database.connect(), database.connect());
+        old.batch_execute(&format!("BEGIN; SELECT * FROM {table} FOR UPDATE")).unwrap();
+        let upgrading = thread::spawn(move || new.run_pending_migrations_locked(MIGRATIONS, SOON));
+        wait_until("the upgrade to give up", || upgrading.is_finished());
+        let error = upgrading.join().unwrap().unwrap_err().to_string();
+        assert!(error.contains("keep the tables") && !error.contains("undo"), "{error}");
+        old.batch_execute("COMMIT").unwrap();
+        upgrade(&database);
+        assert_eq!(checked_token(&database).unwrap(), 4);
+    }
 }
 
 #[test]
@@ -163,5 +169,7 @@ fn lock_names_and_their_order_are_those_of_every_release() {
     assert_eq!(LockName::hashed(&format!("diesel-migrations:{}", database.name)), *lock_name(&database));
     assert_eq!(LockName::scoped("shop", "stock").unwrap(), "shop:stock");
     assert_eq!(NamedLock::all_of(["é", "B", "a", "_"]).unwrap().names(), ["_", "a", "B", "é"]);
-    assert_eq!(SingletonJob::new("invoices").unwrap().once_for("monday").name(), "invoices");
+    let job = SingletonJob::new("invoices").unwrap().once_for("monday");
+    assert_eq!(job.lock_name(), "invoices");
+    assert_eq!(job.lock_per_key().lock_name(), "invoices-monday#628ef94138e15b5ffa0fc719164799ee");
 }

@@ -5,8 +5,6 @@ mod dropped_in_turn;
 #[cfg(feature = "fence")]
 mod fence;
 mod guards;
-#[cfg(feature = "job")]
-mod job;
 mod leadership;
 #[cfg(feature = "migrations")]
 mod migration;

@@ -1,6 +1,6 @@
 //! The extension trait of connections.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use diesel::mysql::Mysql;
 
@@ -192,7 +192,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Self: Send,
         F: FnOnce(&Watch) -> T,
     {
-        keep_alive::keep_alive_while(self, interval, compute)
+        let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
+        keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 
     /// Asks the server whether this session holds the named lock at this moment. One round trip.

@@ -238,11 +238,15 @@ impl<G> fmt::Debug for WatchedGuard<G> {
 }
 
 /// Lends the connection to a thread that pings it while `compute` runs on this thread.
-pub(crate) fn keep_alive_while<C, T>(conn: &mut C, interval: Duration, compute: impl FnOnce(&Watch) -> T) -> T
+pub(crate) fn keep_alive_while<C, T>(
+    conn: &mut C,
+    interval: Duration,
+    watch: Watch,
+    compute: impl FnOnce(&Watch) -> T,
+) -> T
 where
     C: AnyConnection + Send,
 {
-    let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
     thread::scope(|scope| {
         // Dropped when `compute` has returned or panicked, which wakes the thread.
         let (computes, computing) = mpsc::channel::<Infallible>();

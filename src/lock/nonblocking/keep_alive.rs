@@ -237,6 +237,7 @@ where
 
 /// Never returns before `computed` is notified.
 async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
+    let mut is_computed = false;
     loop {
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);
@@ -246,9 +247,14 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
             status::mark_broken(conn);
             // If the ping was only struck, the release could succeed, although the loss was reported.
             kill_own::<Nonblocking, C>(conn).await;
-            return computed.notified().await;
+            if !is_computed {
+                computed.notified().await;
+            }
+            return;
         }
-        if timeout(interval, computed.notified()).await.is_ok() {
+        is_computed = timeout(interval, computed.notified()).await.is_ok();
+        // A loss by silence, which the computation may have seen, is handled after one more ping.
+        if is_computed && !watch.is_lost() {
             return;
         }
     }

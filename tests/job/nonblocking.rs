@@ -1,6 +1,12 @@
 //! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was dropped is not
 //! closed before `DROP DATABASE` waits for its transaction.
 
+#[path = "../nonblocking/stage.rs"]
+mod stage;
+#[expect(unused, reason = "shared with the suite `nonblocking`")]
+#[path = "../nonblocking/world.rs"]
+mod world;
+
 use std::{fmt, time::Duration};
 
 use diesel::{connection::SimpleConnection as _, result::Error, sql_query, sql_types::Text};
@@ -9,31 +15,23 @@ use diesel_named_lock::{
     NamedLockError, job,
     nonblocking::{
         NamedLockConnection,
-        job::{JobError, JobOutcome, JobState, JobStatus, LedgerError, SingletonJob, read_ledger},
+        job::{JobError, JobOutcome, JobState, JobStatus, LedgerError, SingletonJob, read_ledger, server_time},
     },
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
-    database::{Database, database},
     striking::Striking,
     world::{assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
 };
 
-use crate::{
+use self::{
     stage::{connect_slowly_to, connect_to, is_marked, polled},
     world::{LONG, begin, drop_once, id, number},
 };
-
-const UP: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql");
-const HOUR: Duration = Duration::from_secs(3600);
-const RAN: JobOutcome<()> = JobOutcome::Ran(());
-const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
-
-fn database_with_ledger() -> Database {
-    let database = database();
-    database.connect().batch_execute(UP).expect("the migration");
-    database
-}
+use crate::database::{
+    DAY, Database, HOUR, MINUTE, NEVER_AGAIN, RAN, SHORT_WAIT_TIMEOUT, clock_at, database, database_with_ledger,
+    not_before, outlast_wait_timeout, time,
+};
 
 fn hourly(what: &str) -> SingletonJob {
     SingletonJob::new(fresh(what)).expect("a valid name").at_most_every(HOUR)
@@ -375,4 +373,72 @@ async fn the_whole_ledger_is_that_of_the_blocking_world() {
     let without = self::database();
     let error = read_ledger(&mut connect_to(&without.tcp_url()).await).await.unwrap_err();
     assert!(matches!(error, LedgerError::NoTable { .. }), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_period_has_its_attempts_with_backoff_and_can_be_made_due() {
+    let database = database_with_ledger();
+    let mut conn = connect_to(&database.tcp_url()).await;
+    let job = SingletonJob::new(fresh("daily")).unwrap().once_per(DAY).offset(HOUR);
+    let job = job.retry_backoff(MINUTE, HOUR).max_attempts(2);
+    for (attempt, now, next) in [(1, HOUR, HOUR + MINUTE), (2, HOUR + MINUTE, HOUR + DAY)] {
+        conn.batch_execute(&clock_at(now)).await.unwrap();
+        assert_eq!(server_time(&mut conn).await, Ok(time(now)));
+        let failed = job.run_with(&mut conn, async |_, run| {
+            assert_eq!((run.period, run.attempt), (Some(time(HOUR)..time(HOUR + DAY)), attempt));
+            Err::<(), _>(Error::NotFound)
+        });
+        assert_eq!(failed.await, Err(Error::NotFound));
+        assert_eq!(run(&job, &mut conn).await.unwrap(), not_before(time(next)));
+        assert_eq!(job.status(&mut conn).await.unwrap().unwrap().failures, attempt);
+    }
+    job.make_due(&mut conn).await.unwrap();
+    assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
+    assert_eq!(job.status(&mut conn).await.unwrap().unwrap().last_success, Some(time(HOUR + MINUTE)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_run_in_parallel_or_learn_of_each_other_and_can_be_removed() {
+    let (database, job) = (database_with_ledger(), SingletonJob::new(fresh("keys")).unwrap());
+    let (mut conn, mut other) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
+    let key = |key: u32| job.clone().once_for(key);
+    let first = key(1).lock_per_key().run(&mut conn, async |_| {
+        assert!(matches!(run(&key(1), &mut other).await, Ok(JobOutcome::Busy(Some(_)))));
+        run(&key(2).lock_per_key(), &mut other).await
+    });
+    assert_eq!(first.await.unwrap(), JobOutcome::Ran(RAN));
+    let blocked = key(3).run(&mut conn, async |_| run(&key(4).wait_for_lock(Duration::ZERO), &mut other).await).await;
+    assert!(matches!(blocked, Err(JobError::OtherKeyRunning { .. })), "{blocked:?}");
+    assert_eq!(job.remove_keys_older_than(&mut conn, Duration::ZERO).await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_the_old_table_only_new_options_are_refused() {
+    let (database, job) = (testkit::formats::database_of("915f84b"), hourly("old"));
+    let mut conn = connect_to(&database.tcp_url()).await;
+    assert!(matches!(run(&job.clone().max_attempts(2), &mut conn).await, Err(JobError::OutdatedLedger { .. })));
+    let timeout =
+        async |conn: &mut _| Ok::<_, Error>(number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number").await);
+    assert_eq!(job.clone().idle_limit(HOUR).run(&mut conn, timeout).await, Ok(JobOutcome::Ran(3600)));
+    assert!(matches!(run(&job, &mut conn).await, Ok(JobOutcome::NotDue { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_is_told_of_a_loss() {
+    let (database, job) = (database_with_ledger(), hourly("alive"));
+    let mut conn = connect_to(&database.tcp_url()).await;
+    let session = id(&mut conn).await;
+    conn.batch_execute(SHORT_WAIT_TIMEOUT).await.unwrap();
+    let task = tokio::spawn(async move {
+        job.run_kept_alive(&mut conn, async |watch, _| {
+            tokio::task::spawn_blocking(outlast_wait_timeout).await.unwrap();
+            assert!(is_alive(session) && !watch.is_lost());
+            kill(session);
+            drop_once(std::future::pending::<()>(), "the loss", || watch.is_lost()).await;
+            Ok(())
+        })
+        .await
+    });
+    let outcome = task.await.unwrap();
+    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
 }

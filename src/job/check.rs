@@ -1,0 +1,69 @@
+//! Refuses invalid options before any I/O.
+
+use std::time::Duration;
+
+use super::{due::Policy, error::JobError, singleton::SingletonJob};
+
+impl SingletonJob {
+    /// Checks the options without any I/O, as each run does first. Call it to find a mistake when the program starts.
+    ///
+    /// # Errors
+    ///
+    /// Returns one of the variants of [`JobError`] whose name begins with `Invalid`, or
+    /// [`InvalidIdleLimit`](crate::NamedLockError::InvalidIdleLimit).
+    pub fn check(&self) -> Result<(), JobError> {
+        self.check_values()?;
+        let Policy { interval, period, offset, no_retry_after_failure, .. } = self.policy;
+        let (has_key, retries) = (self.key.is_some(), self.policy.limits_retries());
+        let conflicts = [
+            (offset.is_some() && period.is_none(), "`offset` needs `once_per`"),
+            (period.is_some() && interval.is_some(), "`once_per` excludes `at_most_every`: choose one"),
+            (period.is_some() && has_key, "`once_per` excludes `once_for`: put the key into the job's name"),
+            (self.has_key_lock && !has_key, "`lock_per_key` needs `once_for`"),
+            (self.has_key_lock && interval.is_some(), "`lock_per_key` excludes `at_most_every`, which spans all keys"),
+            (retries && !self.has_ledger(), "retries need `once_per`, `once_for` or `at_most_every`"),
+            (retries && no_retry_after_failure, "`no_retry_after_failure` excludes `retry_backoff` and `max_attempts`"),
+        ];
+        conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| self.refuse(reason.into()))
+    }
+
+    /// Checks each option by itself. That is enough outside a run, where a job with `lock_per_key` may lack its key.
+    pub(super) fn check_values(&self) -> Result<(), JobError> {
+        let Policy { interval, period, offset, backoff, max_attempts, abandoned_after, .. } = self.policy;
+        let job = || self.name().clone();
+        let is_in_range = |time: Duration| !time.is_zero() && time <= Self::MAX_INTERVAL;
+        let is_whole = |time: Duration| time.subsec_nanos().is_multiple_of(1_000_000);
+        if let Some(given) = interval.filter(|&time| !is_in_range(time)) {
+            return Err(JobError::InvalidInterval { job: job(), given });
+        }
+        if abandoned_after > Self::MAX_INTERVAL {
+            return Err(JobError::InvalidRetryTime { job: job(), given: abandoned_after });
+        }
+        if let Some(key) = self.key.as_ref().filter(|key| !(1..=Self::MAX_KEY_BYTES).contains(&key.len())) {
+            return Err(JobError::InvalidKey { job: job(), key: key.clone() });
+        }
+        if let Some(period) = period.filter(|&time| !is_in_range(time) || !is_whole(time)) {
+            return self
+                .refuse(format!("invalid period {period:?}: must be whole milliseconds, from 1 ms to 1000 years"));
+        }
+        if let Some((offset, _)) = offset.zip(period).filter(|&(offset, period)| offset >= period || !is_whole(offset))
+        {
+            return self.refuse(format!("invalid offset {offset:?}: must be whole milliseconds, less than the period"));
+        }
+        if let Some((first, max)) = backoff.filter(|&(first, max)| first.is_zero() || first > max || !is_in_range(max))
+        {
+            return self.refuse(format!(
+                "invalid backoff from {first:?} to {max:?}: both must be greater than zero and at most 1000 years, the shorter first"
+            ));
+        }
+        if max_attempts == Some(0) {
+            return self.refuse("the maximum of attempts must be at least 1".into());
+        }
+        self.lock.request()?;
+        Ok(())
+    }
+
+    fn refuse(&self, reason: String) -> Result<(), JobError> {
+        Err(JobError::InvalidOptions { job: self.name().clone(), reason })
+    }
+}

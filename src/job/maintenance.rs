@@ -1,0 +1,79 @@
+//! Makes a job due, and removes its old keys.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::{
+    error::JobError,
+    ledger::{self, server_time},
+    outcome::JobState,
+    row,
+    singleton::SingletonJob,
+    sql::{self, Rows},
+};
+use crate::{
+    driver::{
+        Driver,
+        retry::{Failed, RetryOn, retry},
+        transaction::{commit_first, commit_with_retry},
+    },
+    section::acquire,
+};
+
+impl SingletonJob {
+    pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
+        self.begin_maintenance::<D, C>(conn).await?;
+        let rows = Rows { with_job_row: self.depends_on_job_row(), ..self.rows() };
+        ledger::update::<D, C>(conn, &sql::make_due(rows)).await.map_err(|failed| match failed.is_no_table() {
+            true => self.unreadable(failed),
+            false => self.unwritable(failed),
+        })
+    }
+
+    pub(super) async fn remove_keys<D: Driver<C>, C>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
+        self.begin_maintenance::<D, C>(conn).await?;
+        let unusable = |failed: Failed| self.unusable(failed.error);
+        let before = server_time::<D, C>(conn).await.map_err(|error| self.unusable(error))?;
+        let before = before.checked_sub(age).unwrap_or(UNIX_EPOCH);
+        let (job, mut after, mut removed) = (self.name().as_str(), None, 0);
+        loop {
+            let query = sql::old_keys(job, before, after.as_deref());
+            let old = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await);
+            let old: Vec<(Vec<u8>, bool)> = old.map_err(|failed| self.unreadable(failed))?;
+            after = old.last().map(|(key, _)| key.clone());
+            let keys = self.not_running::<D, C>(conn, old).await?;
+            commit_with_retry::<D, C>(conn).await.map_err(unusable)?;
+            if !keys.is_empty() {
+                let remove = sql::remove_keys(job, before, &keys);
+                removed += ledger::write::<D, C>(conn, &remove, false).await.map_err(unusable)? as u64;
+            }
+            if after.is_none() {
+                return Ok(removed);
+            }
+        }
+    }
+
+    async fn not_running<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        old: Vec<(Vec<u8>, bool)>,
+    ) -> Result<Vec<Vec<u8>>, JobError> {
+        let mut keys = Vec::new();
+        for (key, has_ended) in old {
+            let last_run = match has_ended {
+                true => None,
+                false => self.clone().once_for(row::text(&key)).last_run::<D, C>(conn).await?,
+            };
+            if last_run.is_none_or(|run| run.state != JobState::Running) {
+                keys.push(key);
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Changes of the ledger are committed, so transactions are treated as they are before a run.
+    async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
+        self.check_values()?;
+        acquire::check::<D, C>(conn, self.name())?;
+        commit_first::<D, C>(conn).await.map_err(|failed| self.unusable(failed.error))
+    }
+}

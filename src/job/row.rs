@@ -1,0 +1,170 @@
+//! A row of the ledger, and what it means.
+//!
+//! Older releases write only the first columns. The others describe the last run only if `tracked_run` equals `runs`.
+
+use std::time::SystemTime;
+
+use diesel::{
+    Queryable,
+    sql_types::{BigInt, Binary, Bool, Datetime, Integer, Nullable, Unsigned},
+};
+
+use super::{
+    due::{End, Past},
+    outcome::{JobState, JobStatus},
+    server_time::ServerTime,
+};
+use crate::name::LockName;
+
+type Count = Unsigned<BigInt>;
+
+pub(super) type RowSqlType = (
+    Binary,
+    Binary,
+    Count,
+    Datetime,
+    Datetime,
+    Nullable<Datetime>,
+    Nullable<Binary>,
+    Binary,
+    Unsigned<Integer>,
+    Count,
+    (Nullable<Count>, Nullable<Count>, Nullable<Datetime>, Nullable<Count>, Nullable<Binary>, Nullable<Count>),
+    (Datetime, Count, Bool, Bool, Bool),
+);
+
+#[derive(Debug, Queryable)]
+pub(super) struct Row {
+    job: Vec<u8>,
+    key: Vec<u8>,
+    pub(super) runs: u64,
+    pub(super) started: ServerTime,
+    counts_from: ServerTime,
+    ended: Option<ServerTime>,
+    error: Option<Vec<u8>>,
+    host: Vec<u8>,
+    process_id: u32,
+    pub(super) connection_id: u64,
+    tracked: Tracked,
+    pub(super) reader: Reader,
+}
+
+/// The columns that the upgrade adds. All are `None` in a table without them.
+#[derive(Debug, Queryable)]
+pub(super) struct Tracked {
+    run: Option<u64>,
+    attempt: Option<u64>,
+    succeeded: Option<ServerTime>,
+    failures: Option<u64>,
+    key_lock: Option<Vec<u8>>,
+    waived_run: Option<u64>,
+}
+
+/// The session that read the row, at that moment.
+#[derive(Debug, Queryable)]
+pub(super) struct Reader {
+    pub(super) now: ServerTime,
+    connection_id: u64,
+    pub(super) autocommits: bool,
+    pub(super) reads_committed: bool,
+    pub(super) saw_lock_free: bool,
+}
+
+impl Row {
+    pub(super) fn job(&self) -> String {
+        text(&self.job)
+    }
+
+    pub(super) fn is_for_key(&self) -> bool {
+        !self.key.is_empty()
+    }
+
+    pub(super) fn key(&self) -> Option<String> {
+        self.is_for_key().then(|| text(&self.key))
+    }
+
+    /// Whether the session that read it has written it.
+    pub(super) fn is_own(&self) -> bool {
+        self.connection_id == self.reader.connection_id
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    pub(super) fn is_in_future(&self) -> bool {
+        self.counts_from > self.reader.now
+    }
+
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.tracked.run.is_some()
+    }
+
+    fn untracked_runs(&self) -> u64 {
+        self.runs.saturating_sub(self.tracked.run.unwrap_or(0))
+    }
+
+    /// Returns the lock of a run that has not ended, if that is not the job's lock.
+    pub(super) fn key_lock(&self) -> Option<LockName> {
+        let name = self.tracked.key_lock.as_ref().filter(|_| self.untracked_runs() == 0)?;
+        LockName::new(text(name)).ok()
+    }
+
+    /// Returns the new values of `succeeded_at` and `failures`, where they miss an untracked run or `abandoned` runs.
+    pub(super) fn corrections(&self, abandoned: u64) -> (Option<SystemTime>, Option<u64>) {
+        let untracked_end = self.ended.filter(|_| self.untracked_runs() > 0);
+        if let (Some(ended), None) = (untracked_end, &self.error) {
+            return (Some(ended.0), Some(abandoned));
+        }
+        let missed = abandoned + u64::from(untracked_end.is_some());
+        (None, (missed > 0).then(|| self.tracked.failures.unwrap_or(0).saturating_add(missed)))
+    }
+
+    /// Returns the run, which must not be running, or `None` if the job was made due after its start.
+    pub(super) fn past(&self) -> Option<Past> {
+        let end = match (self.ended, &self.error) {
+            (None, _) => End::Abandoned,
+            (Some(_), None) => End::Succeeded,
+            (Some(_), Some(_)) => End::Failed,
+        };
+        let attempt = match self.untracked_runs() {
+            // Nothing tells how many of them belong to this period or interval.
+            1.. if !self.is_for_key() => 1,
+            untracked => self.tracked.attempt.unwrap_or(0).saturating_add(untracked),
+        };
+        let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
+        let past = Past { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt };
+        (self.tracked.waived_run != Some(self.runs)).then_some(past)
+    }
+
+    /// `holds_lock` says whether the run's session holds its lock.
+    pub(super) fn status(&self, holds_lock: bool) -> JobStatus {
+        let state = match (self.ended, &self.error) {
+            (Some(ended), None) => JobState::Succeeded { ended: ended.0 },
+            (Some(ended), Some(error)) => JobState::Failed { ended: ended.0, error: text(error) },
+            (None, _) if holds_lock => JobState::Running,
+            (None, _) => JobState::Abandoned,
+        };
+        let (succeeded, failures) = self.corrections((state == JobState::Abandoned).into());
+        JobStatus {
+            runs: self.runs,
+            started: self.started.0,
+            state,
+            host: text(&self.host),
+            process_id: self.process_id,
+            connection_id: self.connection_id.into(),
+            last_success: succeeded.or(self.tracked.succeeded.map(|time| time.0)),
+            failures: failures.or(self.tracked.failures).unwrap_or(0),
+        }
+    }
+}
+
+/// Returns the row of the key, or that of the job.
+pub(super) fn find(rows: &[Row], for_key: bool) -> Option<&Row> {
+    rows.iter().find(|row| row.is_for_key() == for_key)
+}
+
+/// What was written by hand may not be UTF-8.
+pub(super) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

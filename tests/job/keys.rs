@@ -1,0 +1,135 @@
+//! Many keys on several machines, with a lock for each key or one for all.
+
+use std::{sync::Mutex, thread, time::Duration};
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger};
+use testkit::world::*;
+
+use crate::database::*;
+
+/// Each machine goes through the same keys once.
+fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
+    let (database, done) = (database_with_ledger(), Mutex::new(Vec::new()));
+    let go_through = |job: &SingletonJob| {
+        let mut conn = database.connect();
+        for key in 0..keys {
+            let outcome = job.clone().once_for(key).run_with(&mut conn, |_, run| {
+                thread::sleep(Duration::from_millis(5));
+                done.lock().unwrap().push(run.key.unwrap().parse::<u64>().unwrap());
+                Ok::<_, JobError>(())
+            });
+            assert!(outcome.is_ok(), "{outcome:?}");
+        }
+    };
+    thread::scope(|scope| drop(machines.map(|job| scope.spawn(move || go_through(job)))));
+    let mut done = done.into_inner().unwrap();
+    done.sort_unstable();
+    assert_eq!(done, Vec::from_iter(0..keys));
+    let status = database.status(machines[0]);
+    assert!(matches!(status.state, JobState::Succeeded { .. }), "{status:?}");
+    assert_eq!((status.runs, status.failures), (keys, 0));
+}
+
+#[test]
+fn with_a_lock_per_key_three_machines_run_each_of_200_keys_once() {
+    assert_each_key_runs_once([&job("each").lock_per_key(); 3], 200);
+}
+
+#[test]
+fn machines_that_wait_for_the_shared_lock_skip_no_key_also_beside_locks_per_key() {
+    let shared = job("waiting").wait_for_lock(Duration::MAX);
+    assert_each_key_runs_once([&shared; 3], 50);
+    assert_each_key_runs_once([&shared, &shared, &shared.clone().lock_per_key()], 50);
+}
+
+#[test]
+fn today_runs_during_a_backfill_and_both_count_for_the_job() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("backfill").lock_per_key());
+    during(&job.clone().once_for("last year"), &database, || {
+        during(&job.clone().once_for("today"), &database, || {
+            let states = read_ledger(&mut conn).unwrap().into_iter().map(|entry| entry.status.state);
+            assert_eq!(Vec::from_iter(states), vec![JobState::Running; 3]);
+        });
+        fail(&job.clone().once_for("tomorrow"), &mut conn);
+        assert!(matches!(database.health(&job), (Some(_), 1)));
+    });
+    let (success, failures) = database.health(&job);
+    assert!(failures == 0 && success >= database.health(&job.once_for("last year")).0);
+}
+
+#[test]
+fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
+    let database = database_with_ledger();
+    for (first, second) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let shared = job("mixed").once_for(1);
+        let jobs = [shared.clone(), shared.lock_per_key()];
+        during(&jobs[first], &database, || {
+            let outcome = run(&jobs[second], &mut database.connect());
+            let Ok(JobOutcome::Busy(Some(holder))) = outcome else { panic!("{first}, {second}: {outcome:?}") };
+            let status = database.status(&jobs[second]);
+            assert_eq!((status.state, status.connection_id), (JobState::Running, holder.connection_id));
+        });
+        assert_eq!(run(&jobs[second], &mut database.connect()).unwrap(), NEVER_AGAIN);
+    }
+}
+
+#[test]
+fn a_key_that_was_killed_under_its_own_lock_is_retried_under_the_shared_one() {
+    let (database, shared) = (database_with_ledger(), job("back").once_for(1));
+    abandon(&shared.clone().lock_per_key(), &database);
+    assert_eq!(ran(&shared, &mut database.connect()).attempt, 2);
+}
+
+#[test]
+fn a_caller_that_waits_in_vain_learns_whether_another_key_is_running() {
+    let database = database_with_ledger();
+    for timeout in [Duration::ZERO, SECOND / 100] {
+        let (mut conn, job) = (database.connect(), job("other").wait_for_lock(timeout));
+        let [done, running, blocked] = ["done", "running", "blocked"].map(|key| job.clone().once_for(key));
+        ran(&done, &mut conn);
+        during(&running, &database, || {
+            assert_eq!(run(&done, &mut conn).unwrap(), NEVER_AGAIN);
+            assert!(matches!(run(&running, &mut conn), Ok(JobOutcome::Busy(Some(_)))));
+            let error = run(&blocked, &mut conn).unwrap_err();
+            assert!(matches!(error, JobError::OtherKeyRunning { holder: Some(_), .. }), "{error:?}");
+            assert!(error.to_string().contains("has not run for key \"blocked\""), "{error}");
+        });
+    }
+}
+
+/// With `innodb_snapshot_isolation`, a transaction is rolled back if it writes a row that has changed since its snapshot.
+#[test]
+fn a_raw_transaction_of_one_key_commits_although_another_key_ran_meanwhile() {
+    let (database, job) = (database_with_ledger(), job("raw").lock_per_key());
+    let (mut conn, count) = (database.connect(), "SELECT COUNT(*) AS number FROM written");
+    conn.batch_execute("CREATE TABLE written (id INT) ENGINE = InnoDB; SET autocommit = 0").unwrap();
+    let outcome = job.clone().once_for(1).run(&mut conn, |conn| {
+        conn.batch_execute("INSERT INTO written VALUES (1)")?;
+        assert_eq!(number(conn, count), Some(1));
+        fail(&job.clone().once_for(2), &mut database.connect());
+        Ok::<_, JobError>(())
+    });
+    assert_eq!(outcome.unwrap(), RAN);
+    assert_eq!((number(&mut database.connect(), count), database.health(&job).1), (Some(1), 0));
+}
+
+#[test]
+fn keys_that_differ_only_in_case_or_at_their_end_have_different_locks() {
+    let (database, job) = (database_with_ledger(), job("similar").lock_per_key());
+    let [lower, upper] = ["a", "A"].map(|end| job.clone().once_for("🔒".repeat(63) + end));
+    during(&lower, &database, || assert_eq!(run(&upper, &mut database.connect()).unwrap(), RAN));
+}
+
+#[test]
+fn the_error_of_a_key_is_also_that_of_its_job_whatever_the_character_set() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("text").lock_per_key());
+    for charset in ["utf8mb4", "latin1"] {
+        conn.batch_execute(&format!("SET NAMES {charset}")).unwrap();
+        job.clone().once_for(charset).run(&mut conn, |_| Err::<(), _>(anyhow::anyhow!("größe 🔒?"))).unwrap_err();
+        let state = database.status(&job).state;
+        assert!(matches!(&state, JobState::Failed { error, .. } if error == "größe 🔒?"), "{state:?}");
+    }
+}

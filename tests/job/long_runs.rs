@@ -1,0 +1,51 @@
+//! Runs that outlast `wait_timeout`, and hosts that vanish.
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use diesel_named_lock::{NamedLockError, job::JobError};
+use testkit::{backend::DbConnection, proxy::Proxy, world::*};
+
+use crate::database::*;
+
+#[test]
+fn a_run_that_is_kept_alive_outlasts_wait_timeout() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("long").once_for(1));
+    conn.batch_execute(SHORT_WAIT_TIMEOUT).unwrap();
+    let outcome = job.run_kept_alive(&mut conn, |watch, _| {
+        outlast_wait_timeout();
+        assert!(!watch.is_lost());
+        Ok::<_, JobError>(())
+    });
+    assert_eq!(outcome.unwrap(), RAN);
+    assert_eq!(run(&job, &mut database.connect()).unwrap(), NEVER_AGAIN);
+}
+
+#[test]
+fn the_closure_is_told_that_its_session_was_killed() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("told").once_for(1));
+    let session = id(&mut conn);
+    let outcome = job.run_kept_alive(&mut conn, |watch, _| {
+        kill(session);
+        assert!(watch.lost(PATIENCE));
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+}
+
+#[test]
+fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
+    let (database, proxy) = (database_with_ledger(), Proxy::to(server()));
+    let job = job("vanishes").once_for(1).lock_per_key();
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    conn.batch_execute(&format!("USE {}", database.name)).unwrap();
+    let outcome = job.clone().idle_limit(3 * SECOND).run_kept_alive(&mut conn, |watch, _| {
+        let _reset = scopeguard::guard((), |()| proxy.reset());
+        proxy.silence();
+        assert_free_soon(job.lock_name().as_str());
+        assert!(watch.is_lost());
+        assert_eq!(ran(&job, &mut database.connect()).attempt, 2);
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+}

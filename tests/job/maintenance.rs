@@ -1,0 +1,132 @@
+//! Making a job due, and removing old keys.
+
+use std::time::Duration;
+
+use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
+use diesel_named_lock::{
+    NamedLockError,
+    job::{JobError, JobOutcome, SingletonJob, read_ledger},
+};
+use testkit::backend::DbConnection;
+
+use crate::database::*;
+
+#[test]
+fn a_job_that_is_made_due_runs_once_more_and_keeps_its_history() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    let now = set_clock(&mut conn, HOUR);
+    let hourly = || job("due").at_most_every(HOUR);
+    for job in [job("due").once_per(DAY), job("due").once_for(1).lock_per_key(), hourly(), hourly().once_for(1)] {
+        job.make_due(&mut conn).unwrap();
+        ran(&job, &mut conn);
+        for _ in 0..2 {
+            job.make_due(&mut conn).unwrap();
+        }
+        assert_eq!(database.health(&job), (Some(now), 0));
+        assert_eq!(ran(&job, &mut conn).attempt, 1);
+        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. })), "{job:?}");
+    }
+}
+
+#[test]
+fn a_key_that_was_given_up_gets_all_its_attempts_again() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("given_up").once_for(1).max_attempts(2));
+    let mut operator = database.connect();
+    operator.batch_execute("SET autocommit = 0").unwrap();
+    for _ in 0..2 {
+        fail(&job, &mut conn);
+        fail(&job, &mut conn);
+        assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
+        job.make_due(&mut operator).unwrap();
+    }
+}
+
+#[test]
+fn a_job_that_is_made_due_while_it_runs_is_due_when_it_has_ended() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("meanwhile").once_for(1));
+    during(&job.clone().lock_per_key(), &database, || {
+        job.make_due(&mut conn).unwrap();
+        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+    });
+    ran(&job, &mut conn);
+}
+
+#[test]
+fn only_old_keys_of_this_job_that_are_not_running_are_removed() {
+    let database = database_with_ledger();
+    let (mut conn, other, job) = (database.connect(), job("other").once_for("other"), job("remove").lock_per_key());
+    let key = |key| job.clone().once_for(key);
+    ran(&other, &mut conn);
+    ran(&key("succeeded"), &mut conn);
+    fail(&key("failed"), &mut conn);
+    abandon(&key("abandoned"), &database);
+    during(&key("running"), &database, || {
+        conn.batch_execute("SET timestamp = UNIX_TIMESTAMP() + 2 * 86400").unwrap();
+        ran(&key("recent"), &mut conn);
+        assert_eq!(job.remove_keys_older_than(&mut conn, Duration::MAX).unwrap(), 0);
+        assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 3);
+    });
+    let left = read_ledger(&mut conn).unwrap().into_iter().map(|entry| entry.key.unwrap_or_default());
+    assert_eq!(Vec::from_iter(left), ["", "other", "", "recent", "running"]);
+}
+
+#[test]
+fn both_are_refused_inside_a_transaction_which_they_would_commit() {
+    let database = database_with_ledger();
+    let job = job("inside").once_for(1);
+    database.connect().test_transaction(|conn| {
+        for refused in [job.make_due(conn), job.remove_keys_older_than(conn, DAY).map(drop)] {
+            assert!(matches!(refused, Err(JobError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+        }
+        QueryResult::Ok(())
+    });
+}
+
+/// Returns by how much `work` raises the session's counters that match `pattern`.
+fn count(conn: &mut DbConnection, pattern: &str, work: impl FnOnce(&mut DbConnection)) -> u64 {
+    let read = |conn: &mut DbConnection| -> u64 {
+        let show = sql::<(Text, Text)>(&format!("SHOW SESSION STATUS LIKE '{pattern}'"));
+        show.load::<(String, String)>(conn).unwrap().iter().map(|row| row.1.parse::<u64>().unwrap()).sum()
+    };
+    let (first, second) = (read(conn), read(conn));
+    work(conn);
+    (read(conn) - second).saturating_sub(second - first)
+}
+
+/// Adds 100,000 keys, of which 5,000 are old.
+fn add_keys(job: &SingletonJob, conn: &mut DbConnection) {
+    conn.batch_execute(&format!(
+        "CREATE TABLE digits (n INT); INSERT INTO digits VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9);
+         INSERT INTO named_lock_ledger (job, job_key, runs, started_at, counts_from, ended_at, host, process_id, connection_id)
+         SELECT '{}', CONCAT(a.n, b.n, c.n, d.n, e.n), 1, '2020-01-01', '2020-01-01',
+                IF(a.n = 0 AND b.n < 5, '2020-01-01', UTC_TIMESTAMP()), 'host', 1, 1
+         FROM digits a, digits b, digits c, digits d, digits e ORDER BY 2",
+        job.name()
+    ))
+    .unwrap();
+}
+
+#[test]
+fn among_100_000_keys_a_run_reads_few_rows_and_removal_goes_in_batches_past_locked_rows() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("many"));
+    add_keys(&job, &mut conn);
+    for key in [job.clone().once_for("shared"), job.clone().once_for("own").lock_per_key()] {
+        let rows = count(&mut conn, "Handler_read%", |conn| {
+            fail(&key, conn);
+            key.make_due(conn).unwrap();
+            ran(&key, conn);
+            assert_eq!(run(&key, conn).unwrap(), NEVER_AGAIN);
+            assert!(job.status(conn).unwrap().is_some());
+        });
+        assert!(rows < 1000, "{rows} rows read");
+    }
+    let mut other = database.connect();
+    let rows = format!("job = '{}' AND job_key IN ('', '05000', 'own')", job.name());
+    other.batch_execute(&format!("BEGIN; UPDATE named_lock_ledger SET process_id = 2 WHERE {rows}")).unwrap();
+    let remove = |conn: &mut _| assert_eq!(job.remove_keys_older_than(conn, DAY).unwrap(), 5000);
+    assert_eq!(count(&mut conn, "Com_delete%", remove), 10);
+}

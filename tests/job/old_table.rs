@@ -1,0 +1,65 @@
+//! The ledger before its upgrade. `tests/install` runs an old release beside the upgraded one.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::job::{JobError, SingletonJob, read_ledger};
+use testkit::{formats::*, world::*};
+
+use crate::database::*;
+
+#[test]
+fn jobs_without_new_options_work_on_the_table_of_each_release() {
+    for database in RELEASES.map(database_of) {
+        let (mut conn, job) = (database.connect(), job("old").at_most_every(HOUR).once_for(1));
+        fail(&job, &mut conn);
+        abandon(&job, &database);
+        let now = set_clock(&mut conn, HOUR);
+        assert_eq!(ran(&job.clone().idle_limit(HOUR).wait_for_lock(SOON), &mut conn).attempt, 3);
+        assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
+        assert_eq!(database.health(&job), (Some(now), 0));
+        assert_eq!(read_ledger(&mut conn).unwrap().len(), 5);
+        set_clock(&mut conn, DAY);
+        assert_eq!(job.remove_keys_older_than(&mut conn, HOUR).unwrap(), 1);
+    }
+}
+
+#[test]
+fn a_new_option_names_the_migration_whether_or_not_the_job_has_run_before() {
+    let database = database_of("915f84b");
+    let (mut conn, known) = (database.connect(), job("known"));
+    ran(&known.clone().once_for(1), &mut conn);
+    let mut errors = vec![known.clone().once_for(1).make_due(&mut conn).unwrap_err()];
+    for job in [known, job("new")] {
+        let key = || job.clone().once_for(1);
+        let jobs = [key().lock_per_key(), key().max_attempts(2), key().retry_backoff(HOUR, HOUR), job.once_per(DAY)];
+        errors.extend(jobs.map(|job| run(&job, &mut conn).unwrap_err()));
+    }
+    for error in errors {
+        assert!(matches!(error, JobError::OutdatedLedger { .. }), "{error:?}");
+        assert!(error.to_string().contains("00000000000004-namedlock_upgrade_named_lock_ledger"), "{error}");
+    }
+}
+
+#[test]
+fn new_options_continue_from_the_rows_of_each_release() {
+    for database in RELEASES.map(database_of) {
+        let (mut conn, job) = (database.connect(), SingletonJob::new("invoices").unwrap().lock_per_key());
+        conn.batch_execute(UPGRADE).unwrap();
+        assert_eq!(database.health(&job), (None, 1));
+        assert_eq!(run(&job.clone().once_for("monday"), &mut conn).unwrap(), NEVER_AGAIN);
+        assert_eq!(ran(&job.once_for("tuesday"), &mut conn).attempt, 2);
+    }
+}
+
+#[test]
+fn a_run_during_which_the_table_is_upgraded_counts_for_its_period_and_as_the_last_success() {
+    let database = database_of("915f84b");
+    let (mut conn, job) = (database.connect(), job("upgraded"));
+    let success = set_clock(&mut conn, HOUR);
+    let outcome = job.clone().at_most_every(20 * HOUR).run(&mut conn, |_| database.connect().batch_execute(UPGRADE));
+    assert_eq!(outcome, Ok(RAN));
+    let job = job.once_per(DAY);
+    assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(DAY)));
+    set_clock(&mut conn, DAY);
+    fail(&job, &mut conn);
+    assert_eq!(database.health(&job), (Some(success), 1));
+}
