@@ -1,8 +1,10 @@
 //! As cron runs it: without an environment, and without a terminal.
 
+use rustix::process::Signal;
 use testkit::{
+    clusters::signal,
     program::Program,
-    world::{assert_free, fresh, server},
+    world::{PATIENCE, assert_free, fresh, get_lock, hold_elsewhere, number, process_list, server, wait_until},
 };
 
 use crate::stage::*;
@@ -83,4 +85,43 @@ fn top_is_refused_without_a_terminal() {
     let refused = finish(tool(&["top"]));
     assert_eq!(refused.status, 64);
     assert_one_sentence(&refused.stderr, "`top` needs a terminal");
+}
+
+#[test]
+fn a_host_that_loses_can_be_silent() {
+    let name = fresh("silent");
+    let _elsewhere = hold_elsewhere(&name);
+    for (option, status) in [("-E0", 0), ("-q", 75)] {
+        let lost = finish(tool(&["run", "-n", option, &name, "echo", "ran"]));
+        assert_eq!((lost.status, &*lost.stdout, &*lost.stderr), (status, "", ""));
+    }
+    assert!(finish(tool(&["run", "-n", "-E0", "--verbose", &name, "true"])).stderr.contains("was not free"));
+}
+
+#[test]
+fn a_wait_with_a_limit_outlasts_a_restart_of_the_server() {
+    let mut server = private_server();
+    let (url, mut holder) = (server.tcp_url().to_owned(), connect_to(&server));
+    let start =
+        |options: &[&str]| Program::start(&mut tool_at(&url, &[&["run", "x"], options, &["echo", "ran"]].concat()));
+    assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
+    let (early, mut endless) = (start(&["-w", "5m"]), start(&[]));
+    let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+    wait_until("both to wait", || number(&mut holder, &waiters) == Some(2));
+    signal(&server, Signal::KILL);
+    assert!(server.ends_within(PATIENCE));
+
+    let broken = endless.finish();
+    assert_eq!(broken.status, 69);
+    assert_one_sentence(&broken.stderr, "the connection to the server broke while waiting for `x`");
+    let too_short = start(&["-w", "0.3", "-E", "0"]).finish();
+    assert_eq!(too_short.status, 69);
+    assert_one_sentence(&too_short.stderr, "no connection to the server");
+    let late = start(&["-w", "5m", "--verbose"]);
+    late.stderr.wait_for("retrying");
+
+    server.start_again().unwrap();
+    for ran in [early, late].map(|mut program| program.finish()) {
+        assert_eq!((ran.status, &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+    }
 }

@@ -4,7 +4,10 @@ use std::thread;
 
 use diesel_named_lock::NamedLock;
 use serde_json::Value;
-use testkit::world::{connect, fresh, hold_elsewhere, id, is_mysql, wait_until};
+use testkit::{
+    program::Program,
+    world::{connect, fresh, hold_elsewhere, id, is_mysql, wait_until},
+};
 
 use crate::stage::*;
 
@@ -44,6 +47,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     let row = |part: &str| list.lines().nth(line(part)).expect("a line").split_whitespace().take(4).collect::<Vec<_>>();
     assert_eq!(row(&contended), [&*contended, "holds", &held.id.to_string(), "root"]);
     assert!(row(&format!(" {waiter} ")).contains(&"waits"), "{list}");
+    assert!(list.lines().nth(line(&format!(" {waiter} "))).unwrap().ends_with("  SELECT GET_LOCK(…)"), "{list}");
 
     let ((quiet_place, quiet), (place, contended)) = (in_json(&quiet).unwrap(), in_json(&contended).unwrap());
     assert_eq!(contended["holder"]["connection_id"], held.id);
@@ -101,4 +105,18 @@ fn a_name_can_do_no_harm_to_the_terminal() {
     let list = listed();
     assert!(list.contains("\\u{1b}[2j") || list.contains("\\u{1b}[2J"), "{list}");
     assert!(!list.contains('\u{1b}'), "{list}");
+}
+
+#[test]
+fn a_run_is_one_row_with_a_true_time_or_none() {
+    listing_server();
+    let name = fresh("timed");
+    let running = Program::start(&mut tool(&["run", &name, "-c", "sleep 3; echo held; read line"]));
+    running.stdout.wait_for("held");
+    let list = listed();
+    let rows: Vec<_> = list.lines().filter(|row| row.starts_with(&name)).collect();
+    assert_eq!(rows.len(), 1, "{list}");
+    let time = rows[0].split_whitespace().nth(5).and_then(|cell| cell.strip_suffix('s')?.parse::<u64>().ok());
+    assert!(time.is_none_or(|seconds| seconds >= 3), "{list}");
+    assert_eq!(time.is_none(), in_json(&name).unwrap().1["held_for_seconds"].is_null());
 }

@@ -5,17 +5,17 @@ use std::fs;
 use diesel::connection::SimpleConnection;
 use testkit::{
     program::Program,
-    world::{connect, fresh, is_mysql, server, wait_until},
+    world::{connect, fresh, has_tls, is_mysql, server, wait_until},
 };
 
 use crate::{stage::*, terminal::Terminal};
 
 /// With characters that mean something in a URL.
-const PASSWORD: &str = "p@ss/w:rd#%";
-const IN_URL: &str = "p%40ss%2Fw%3Ard%23%25";
+pub const PASSWORD: &str = "p@ss/w:rd#%";
+pub const IN_URL: &str = "p%40ss%2Fw%3Ard%23%25";
 
 /// A new account with that password, and what else it requires.
-fn account(requires: &str) -> String {
+pub fn account(requires: &str) -> String {
     let name = fresh("u").replace('_', "");
     let name = &name[name.len() - 12..];
     let create = format!("CREATE USER '{name}'@'%' IDENTIFIED BY '{PASSWORD}' {requires}");
@@ -23,7 +23,7 @@ fn account(requires: &str) -> String {
     name.to_owned()
 }
 
-fn url_of(account: &str, server_url: &str) -> String {
+pub fn url_of(account: &str, server_url: &str) -> String {
     server_url.replacen("root@", &format!("{account}@"), 1)
 }
 
@@ -54,9 +54,6 @@ fn the_password_comes_from_the_url_or_a_file() {
         let by_file = finish(tool_at(&url, &["holder", "x", "--password-file", file]));
         assert_eq!(by_file.stdout, "`x` is free\n", "{}", by_file.stderr);
     }
-    let refused = finish(tool(&["holder", "x", "--password-file", "/no/such/file"]));
-    assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "the password file /no/such/file: No such file");
 }
 
 #[test]
@@ -87,11 +84,6 @@ fn without_a_terminal_nobody_is_asked_for_a_password() {
     let refused = Program::start(&mut in_no_session).finish();
     assert_eq!(refused.status, 64);
     assert_one_sentence(&refused.stderr, "no terminal to ask for the password");
-}
-
-/// MariaDB has certificates of its own from 11.4 on, and MySQL in every build from 8.0 on.
-fn has_tls() -> bool {
-    !["5.7", "10."].iter().any(|old| server().version().starts_with(old))
 }
 
 #[test]
@@ -135,19 +127,56 @@ fn encryption_is_what_the_url_says_and_never_less() {
     }
 }
 
-/// MySQL's is for no name. The driver means to let that pass for `verify_ca`, and does not know how newer versions of its TLS say it.
-#[test]
-fn a_certificate_of_a_known_authority_must_be_for_the_name_too() {
-    if !is_mysql() || !has_tls() {
-        return;
-    }
+/// Returns the folder with MySQL's automatic certificates, which are for no name.
+fn certificates() -> Option<String> {
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
-    let authority = std::path::Path::new(socket).with_file_name("data").join("ca.pem");
-    assert!(authority.exists(), "{}", authority.display());
-    for mode in ["ssl_mode=verify_ca&", "ssl_mode=verify_identity&", ""] {
-        let url = format!("{}?{mode}ssl_ca={}", server().tcp_url(), authority.display());
-        let refused = finish(tool_at(&url, &["holder", "x"]));
-        assert_eq!(refused.status, 69, "{mode}");
-        assert_one_sentence(&refused.stderr, "not valid for any names");
+    (is_mysql() && has_tls()).then(|| std::path::Path::new(socket).with_file_name("data").display().to_string())
+}
+
+#[test]
+fn only_verify_identity_checks_the_name_and_all_modes_check_the_authority() {
+    let Some(folder) = certificates() else { return };
+    let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE SSL")), server().tcp_url());
+    let run = |mode: &str, ca: &str| {
+        finish(tool_at(&format!("{url}?{mode}&ssl_ca={folder}/{ca}"), &["run", "-w", "1h", &fresh("tls"), "true"]))
+    };
+    for mode in ["ssl_mode=verify_ca", "ssl_mode=required", ""] {
+        let ran = run(mode, "ca.pem");
+        assert_eq!(ran.status, 0, "{mode}: {}", ran.stderr);
+        assert_one_sentence(&run(mode, "client-cert.pem").stderr, "UnknownIssuer");
     }
+    assert_one_sentence(&run("ssl_mode=verify_identity", "ca.pem").stderr, "not valid for any names");
+}
+
+#[test]
+fn a_client_certificate_implies_encryption() {
+    let holder = |url: &str, cert: &str, key: &str| {
+        finish(tool_at(&format!("{url}?ssl_cert={cert}&ssl_key={key}"), &["holder", "x"]))
+    };
+    assert_one_sentence(&holder(server().tcp_url(), "/dev/null", "/no/key").stderr, "/no/key: No such file");
+    assert_eq!(holder(server().tcp_url(), "/dev/null", "/dev/null").status, 69);
+    let Some(folder) = certificates() else { return };
+    let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE X509")), server().tcp_url());
+    let free = holder(&url, &format!("{folder}/client-cert.pem"), &format!("{folder}/client-key.pem"));
+    assert_eq!(free.status, 1, "{}", free.stderr);
+}
+
+#[test]
+fn an_application_s_url_works_and_a_misspelt_tls_option_does_not() {
+    let url = server().tcp_url().replace("mysql://", "mariadb://");
+    let holder = |query: &str| finish(tool_at(&format!("{url}?{query}"), &["holder", "x"]));
+    assert_eq!(holder("local_infile=false&charset=utf8mb4").stdout, "`x` is free\n");
+    for misspelt in ["sslmode", "ssl-mode", "sll_mode", "tls"] {
+        let refused = holder(&format!("{misspelt}=required"));
+        assert_eq!(refused.status, 64);
+        assert_one_sentence(&refused.stderr, misspelt);
+    }
+}
+
+#[test]
+fn a_wrong_password_is_not_retried_and_never_silent() {
+    let url = url_of(&format!("{}:wrong", account("")), server().tcp_url());
+    let refused = finish(tool_at(&url, &["run", "-q", "-E", "0", "-w", "1h", "x", "true"]));
+    assert_eq!(refused.status, 69);
+    assert_one_sentence(&refused.stderr, "Access denied");
 }

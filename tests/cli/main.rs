@@ -3,10 +3,13 @@
 //! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod breaking;
+mod credential_files;
 mod cron;
+mod descendants;
 mod doctor;
 mod families;
 mod fenced;
+mod flock;
 mod init;
 mod jobs;
 mod listing;

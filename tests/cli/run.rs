@@ -16,7 +16,7 @@ use testkit::{
 };
 
 use crate::{
-    stage::{assert_one_sentence, connect_to, finish, private_server, tool, tool_at},
+    stage::{assert_one_sentence, connect_to, container, finish, private_server, tool, tool_at},
     terminal::Terminal,
 };
 
@@ -93,6 +93,9 @@ fn a_wrong_command_line_is_refused_before_the_server_is_asked() {
     assert!(long.stderr.contains("it has 65 characters, more than 64"), "{}", long.stderr);
     assert_eq!(refused("n", &["--timeout", "1s", "--no-wait", "true"]), 64);
     assert_eq!(refused("n", &["--conflict-exit-code", "256", "true"]), 64);
+    for wrong in ["--idle-limit=0.5", "--max-time=0", "--grace=-1"] {
+        assert_eq!(refused("n", &[wrong, "true"]), 64, "{wrong}");
+    }
     assert_eq!(refused("n", &[]), 64);
     assert_eq!(refused("n", &["true"]), 69, "no server");
 }
@@ -165,19 +168,12 @@ fn a_signal_ends_the_wait() {
 /// There, a process gets only the signals that it handles.
 #[test]
 fn a_signal_ends_the_wait_of_the_first_process_of_a_container() {
-    let in_container = |command: &str| {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["--user", "--map-root-user", "--pid", "--fork", "sh", "-c", command]);
-        unshare
-    };
-    if !in_container("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("NOT TESTED: this system allows no containers");
-    }
+    let Some(mut container) = container() else { return };
     let (server, program) = (private_server(), env!("CARGO_BIN_EXE_named-lock"));
     let mut holder = connect_to(&server);
     assert_eq!(get_lock(&mut holder, "busy", 0), Some(1));
     let script = format!("exec 3<&0; {{ read line <&3; kill -TERM 1; }} & exec {program} run --name busy true");
-    let mut program = Program::start(in_container(&script).env("DATABASE_URL", server.url()));
+    let mut program = Program::start(container.args(["sh", "-c", &script]).env("DATABASE_URL", server.url()));
     wait_until_waiting_on(&server);
     program.close_input();
     assert_eq!(program.status(), 128 + 15);
@@ -242,7 +238,8 @@ fn a_lost_lock_ends_the_command_and_has_a_status_of_its_own() {
 fn a_lost_lock_ends_the_command_also_if_the_terminal_is_stopped() {
     let (name, folder) = (fresh("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
     let ended = folder.path().join("ended");
-    let script = "trap 'touch \"$0\"; exit 0' TERM; echo ready; while :; do sleep 0.1; done";
+    // The shell would report the end of `sleep` on that terminal.
+    let script = "exec 2>/dev/null; trap 'touch \"$0\"; exit 0' TERM; echo ready; while :; do sleep 0.1; done";
     let command = run(&name, &["--", "sh", "-c", script, ended.to_str().expect("a plain path")]);
     let (mut terminal, mut program) = Terminal::start(&command);
     program.stdout.wait_for("ready");

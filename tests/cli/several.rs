@@ -3,7 +3,7 @@
 use testkit::{
     database::database,
     program::Program,
-    world::{assert_free, fresh, holder, kill},
+    world::{assert_free, fresh, holder, kill, number},
 };
 
 use crate::{stage::*, terminal::Terminal};
@@ -93,10 +93,21 @@ fn a_terminal_shows_who_has_the_permits() {
 }
 
 #[test]
-fn each_kind_of_lock_is_another_one() {
+fn permits_are_another_lock_than_that_of_their_name() {
     let name = fresh("kinds");
-    let running = [&["--permits", "1"][..], &["--exclusive"], &[]].map(|options| start_running(&name, options));
+    let running = [&["--permits", "1"][..], &[]].map(|options| start_running(&name, options));
     running.into_iter().for_each(end);
+}
+
+#[test]
+fn an_exclusive_run_holds_the_library_s_lock_of_its_name_however_long() {
+    for name in [fresh("short"), format!("{:x<64}", fresh("long"))] {
+        for options in [&[][..], &["-x"]] {
+            let running = start_running(&name, options);
+            assert!(holder(&name).is_some());
+            end(running);
+        }
+    }
 }
 
 #[test]
@@ -117,7 +128,7 @@ fn what_makes_no_sense_is_refused_before_the_server_is_asked() {
         let told = refused("n", &[several, "--fenced"]);
         assert!(told.contains("cannot be used with"), "{told}");
     }
-    for kind in ["--permits=2", "--shared", "--exclusive"] {
+    for kind in ["--permits=2", "--shared"] {
         assert_one_sentence(&refused(&"x".repeat(53), &[kind]), "has 53 characters, more than 52");
     }
 }
@@ -143,4 +154,7 @@ fn exclusive_commands_may_have_tokens_that_grow() {
         let ran = finish(tool_at(&database.url, &arguments));
         assert_eq!((ran.status, &*ran.stdout), (0, expected), "{}", ran.stderr);
     }
+    let stored =
+        format!("SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences WHERE name = '{name}:shared#wait'");
+    assert_eq!(number(&mut database.connect(), &stored), Some(2));
 }

@@ -1,6 +1,6 @@
 //! The program, and servers for it.
 
-use std::{process::Command, sync::OnceLock};
+use std::{env, path::Path, process::Command, sync::OnceLock};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use test_server::{Product, Server};
@@ -19,9 +19,37 @@ pub fn tool(arguments: &[&str]) -> Command {
 }
 
 pub fn tool_at(url: &str, arguments: &[&str]) -> Command {
+    let mut command = program(env!("CARGO_BIN_EXE_named-lock"));
+    command.args(arguments).env("DATABASE_URL", url);
+    command
+}
+
+pub fn shell(script: &str) -> Command {
+    let mut command = program("bash");
+    command.args(["-c", script]);
+    command
+}
+
+/// Returns a command that runs its arguments as the first process of a container, if this system allows that.
+pub fn container() -> Option<Command> {
+    let options = ["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"];
+    if !program("unshare").args(options).arg("true").status().is_ok_and(|status| status.success()) {
+        eprintln!("NOT TESTED: this system allows no containers");
+        return None;
+    }
+    let mut command = program("unshare");
+    command.args(options);
+    Some(command)
+}
+
+/// It runs in the folder `scripts`, and finds `named-lock` and the test server.
+fn program(name: &str) -> Command {
+    let built = Path::new(env!("CARGO_BIN_EXE_named-lock")).parent().expect("a folder");
+    let path = format!("{}:{}", built.display(), env::var("PATH").expect("a PATH"));
     // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
     let mut command = Command::new("env");
-    command.args(["--default-signal", env!("CARGO_BIN_EXE_named-lock")]).args(arguments).env("DATABASE_URL", url);
+    command.args(["--default-signal", name]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/scripts"));
+    command.envs([("PATH", &*path), ("SHELL", "/bin/sh"), ("DATABASE_URL", server().url())]);
     command
 }
 

@@ -29,6 +29,7 @@ impl Terminal {
         let mut on_terminal = Command::new("setsid");
         on_terminal.arg("--ctty").arg(command.get_program()).args(command.get_args());
         on_terminal.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        on_terminal.current_dir(command.get_current_dir().unwrap_or(".".as_ref()));
         on_terminal.stdin(stream()).stdout(stream()).stderr(stream());
         let process = on_terminal.spawn().expect("setsid, of util-linux");
         let screen = terminal.0.try_clone().expect("one more descriptor");

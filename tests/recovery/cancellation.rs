@@ -23,8 +23,7 @@ const WAITING: &str = "STATE IN ('User lock', 'User sleep')";
 
 /// With TLS, if the server has certificates of its own.
 fn encrypted_url(database: &Database) -> String {
-    let has_tls = !["5.7", "10."].iter().any(|old| server().version().starts_with(old));
-    format!("{}?require_ssl={has_tls}&verify_ca=false&verify_identity=false", database.tcp_url())
+    format!("{}?require_ssl={}&verify_ca=false&verify_identity=false", database.tcp_url(), has_tls())
 }
 
 /// Returns each kind of lock, after a lock that blocks it.

@@ -1,6 +1,8 @@
 //! The exit statuses of this program. Those of `sysexits.h` if it has one, those of monitors for `doctor`, and those of shells for a
 //! command.
 
+use rustix::process::WaitStatus;
+
 pub const OK: u8 = 0;
 /// The answer is no: nobody holds the lock, or it was not to be broken.
 pub const NO: u8 = 1;
@@ -15,6 +17,8 @@ pub const NOT_ACQUIRED: u8 = 75;
 /// `EX_PROTOCOL`.
 pub const LOST: u8 = 76;
 
+/// As for timeout(1).
+pub const TIMED_OUT: u8 = 124;
 pub const NOT_EXECUTABLE: u8 = 126;
 pub const NOT_FOUND: u8 = 127;
 
@@ -22,6 +26,11 @@ pub const NOT_FOUND: u8 = 127;
 pub const WARNING: u8 = 1;
 pub const CRITICAL: u8 = 2;
 pub const UNKNOWN: u8 = 3;
+
+/// Returns the status of a process that has ended, as a shell reports it.
+pub fn of_process(status: WaitStatus) -> u8 {
+    status.exit_status().or_else(|| Some(128 + status.terminating_signal()?)).map_or(u8::MAX, |status| status as u8)
+}
 
 pub const OF_TOOL: &str = "\
 Exit status (`run` and `doctor` have others: see their --help):
@@ -35,8 +44,9 @@ pub const OF_RUN: &str = "\
 Exit status: that of the command, 128 + N if signal N killed it, or
   64  not run: the command line is wrong, or names no server
   69  not run: the server can't be reached, refused, or broke off the wait
-  75  not run: the lock was not free in time (--conflict-exit-code)
+  75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code)
   76  run, but perhaps not alone: the lock was lost
+ 124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found";
 

@@ -13,6 +13,8 @@ pub const HEADER: [&str; 7] = ["LOCK", "", "CONN", "USER", "HOST", "FOR", "STATE
 
 const HOLDING: [&str; 3] = ["holds", "shares", "exclusive"];
 
+const MAX_STATEMENT_CHARS: usize = 80;
+
 type Row = [String; 7];
 
 pub fn contended_first(seen: &mut GroupedLocks) {
@@ -35,6 +37,20 @@ pub fn rows(seen: &GroupedLocks) -> Vec<Row> {
     all.sort();
     let rows = all.into_iter().flat_map(|(_, rows)| rows);
     rows.chain(seen.unassigned_waiters.iter().map(|waiter| row("?", "waits", waiter, None))).collect()
+}
+
+/// Shows the two locks of an exclusive `run`, the plain one and the shared one of the same name, as one.
+pub fn merged(mut seen: GroupedLocks) -> GroupedLocks {
+    seen.families.retain_mut(|family| {
+        let Some(exclusive) = family.holders.iter().find(|holder| holder.is_exclusive) else { return true };
+        let is_same = |holder: &SessionInfo| holder.connection_id == exclusive.session.connection_id;
+        let is_plain =
+            |lock: &&mut LockState| lock.name == family.name.as_str() && lock.holder.as_ref().is_some_and(is_same);
+        let Some(plain) = seen.locks.iter_mut().find(is_plain) else { return true };
+        plain.waiters.append(&mut family.waiters);
+        false
+    });
+    seen
 }
 
 pub fn is_of_holder(row: &Row) -> bool {
@@ -81,16 +97,34 @@ fn of_waiters(waiters: &[SessionInfo]) -> impl Iterator<Item = Row> {
     waiters.iter().map(|waiter| row("", "waits", waiter, None))
 }
 
-/// `held_for`: if the server tells.
+/// `held_for` is empty unless the server reports it. The age of the session's state is no substitute, because each ping resets it.
 fn row(lock: &str, does: &str, session: &SessionInfo, held_for: Option<Duration>) -> Row {
-    let since = held_for.or(session.state_for);
     [
         lock.to_owned(),
         does.to_owned(),
         session.connection_id.to_string(),
         session.user.clone().unwrap_or_default(),
         session.host.clone().unwrap_or_default(),
-        since.map(|time| format!("{}s", time.as_secs())).unwrap_or_default(),
-        one_line(session.statement.as_deref().unwrap_or("idle")),
+        held_for.map(|time| format!("{}s", time.as_secs())).unwrap_or_default(),
+        activity(session),
     ]
+}
+
+fn activity(session: &SessionInfo) -> String {
+    let text = match session.statement.as_deref().map(one_line) {
+        None => "idle".to_owned(),
+        // The library's statements are long, and have placeholders where the names would be. It also renews them during one wait,
+        // so their age says nothing.
+        Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
+            return "SELECT GET_LOCK(…)".to_owned();
+        }
+        Some(sql) => match sql.char_indices().nth(MAX_STATEMENT_CHARS) {
+            Some((end, _)) => format!("{}…", &sql[..end]),
+            None => sql,
+        },
+    };
+    match session.state_for.map(|time| time.as_secs()) {
+        Some(seconds @ 2..) => format!("{text} ({seconds}s)"),
+        _ => text,
+    }
 }

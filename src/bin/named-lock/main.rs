@@ -6,15 +6,12 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use clap::Parser;
-
 use crate::{
     failure::Failure,
     options::{Action, NamedLockTool},
 };
 
 mod break_lock;
-mod connect;
 mod doctor;
 mod exit_status;
 mod failure;
@@ -33,21 +30,17 @@ mod run;
 mod server;
 mod table;
 mod top;
-mod url;
+mod values;
 
 const HIDDEN: &str = "an argument is wrong, and not repeated here because it may have a password in it: the URL of a server comes after \
                       --url, or from DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
-    let tool = match NamedLockTool::try_parse() {
+    let tool = match NamedLockTool::from_command_line() {
         Ok(tool) => tool,
         Err(error) => return usage(&error).into(),
     };
-    let status = act(&tool.action).unwrap_or_else(|failure| {
-        output::complain(&failure.text);
-        failure.status
-    });
-    status.into()
+    act(&tool.action).unwrap_or_else(Failure::report).into()
 }
 
 /// `--help` and `--version` come here, too.
@@ -69,7 +62,7 @@ fn usage(error: &clap::Error) -> u8 {
 /// The exit status, once it is done.
 fn act(action: &Action) -> Result<u8, Failure> {
     match action {
-        Action::Run(options) => on_runtime(run::run(options)),
+        Action::Run(options) => run::launch(|| on_runtime(run::run(options))),
         Action::List(options) => on_runtime(list::list(options)),
         Action::Top(server) => on_runtime(top::top(server)),
         Action::Doctor(options) => on_runtime(doctor::doctor(options)),

@@ -1,21 +1,15 @@
 //! The command line.
 
-use std::{ffi::OsString, time::Duration};
-
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use diesel_named_lock::{
-    InvalidName, LockName,
-    nonblocking::{
-        NamedLock,
-        permits::{Permits, SharedLock},
-    },
-};
+use diesel_named_lock::LockName;
 
 use crate::{
     exit_status,
     failure::Failure,
-    server::{Node, Password, Server, nodes},
+    run::Run,
+    server::{Credentials, Node, Server, nodes},
+    values::lock_name,
 };
 
 /// Named locks of a MySQL or MariaDB server, for the shell and for operators
@@ -29,9 +23,19 @@ pub struct NamedLockTool {
     pub action: Action,
 }
 
+impl NamedLockTool {
+    pub fn from_command_line() -> Result<Self, clap::Error> {
+        let tool = Self::try_parse()?;
+        match &tool.action {
+            Action::Run(run) => run.with_name_as_option().map_or(Ok(tool), Self::try_parse_from),
+            _ => Ok(tool),
+        }
+    }
+}
+
 #[derive(Subcommand)]
 pub enum Action {
-    Run(Run),
+    Run(Box<Run>),
     List(List),
     /// Shows who holds which lock and who waits, like top(1): contended locks first, refreshed every second
     ///
@@ -53,118 +57,6 @@ pub enum Action {
     Completions {
         shell: Shell,
     },
-}
-
-/// Runs a command while a named lock is held: what flock(1) does for one host, for all hosts that use one server
-///
-/// It waits in the server's queue, first come, first served. On a terminal, it says who holds the lock.
-///
-/// The signals INT, TERM, HUP and QUIT are passed to the command. The lock is released when the command has ended. Until then, the
-/// connection is kept alive.
-///
-/// If the lock is lost (its session was killed, or the server ended), another command may begin. A message says so at once, and the
-/// command gets the signal that --on-loss names.
-///
-/// With --permits, up to N commands run at once. With --shared, commands run beside each other, and a command with --exclusive runs alone.
-/// Use the same kind in all commands with a name: with --permits, with --shared or --exclusive, and without them, the name is that of three
-/// different locks.
-#[derive(Args)]
-#[command(after_help = exit_status::OF_RUN)]
-pub struct Run {
-    /// The lock: of all commands with the same name on the same server, one runs at a time
-    #[arg(long, value_parser = lock_name)]
-    pub name: LockName,
-
-    /// Run at most N commands with this name at once, on all hosts together, N from 1 to 64. All of them must have the same N
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64), group = "several")]
-    permits: Option<u32>,
-
-    /// Run beside other commands that have this name with --shared, up to 64, and beside none with --exclusive
-    #[arg(short, long, group = "several")]
-    shared: bool,
-
-    /// Run alone, beside no command that has this name with --shared or --exclusive
-    #[arg(short = 'x', long, conflicts_with = "several")]
-    exclusive: bool,
-
-    /// Don't wait
-    #[arg(short, long, conflicts_with = "timeout")]
-    no_wait: bool,
-
-    /// Wait for at most this time: seconds, or with units, such as 250ms, "1m 30s" or 2h [default: for ever]
-    #[arg(short = 'w', long, value_name = "TIME", value_parser = seconds_or_units, allow_hyphen_values = true)]
-    timeout: Option<Duration>,
-
-    /// The exit status if the lock was not free in time
-    #[arg(short = 'E', long, value_name = "STATUS", default_value_t = exit_status::NOT_ACQUIRED)]
-    pub conflict_exit_code: u8,
-
-    /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this lock, by which
-    /// other systems can refuse writes that come too late. Needs the table that `named-lock init --fence` prints. Not with --permits or
-    /// --shared
-    #[arg(long, conflicts_with = "several")]
-    pub fenced: bool,
-
-    /// The signal for the command if the lock is lost while it runs
-    #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLoss::Term)]
-    pub on_loss: OnLoss,
-
-    #[command(flatten)]
-    pub server: Server,
-
-    /// The command, with its arguments; no shell in between
-    #[arg(required = true, trailing_var_arg = true)]
-    pub command: Vec<OsString>,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-pub enum OnLoss {
-    /// SIGTERM: the command may clean up
-    Term,
-    /// SIGKILL
-    Kill,
-    /// No signal: the command continues, perhaps not alone
-    Nothing,
-}
-
-impl Run {
-    pub fn lock(&self) -> Result<NamedLock, Failure> {
-        let name = &self.name;
-        let lock = match self.permits {
-            Some(count) => Permits::new(name, count).map(|permits| permits.permit()),
-            None if self.shared => SharedLock::new(name).map(|lock| lock.shared()),
-            None if self.exclusive => SharedLock::new(name).map(|lock| lock.exclusive()),
-            None => NamedLock::new(name),
-        };
-        let lock = lock.map_err(Failure::usage)?;
-        Ok(match self.wait() {
-            Some(timeout) => lock.timeout(timeout),
-            None => lock.wait_forever(),
-        })
-    }
-
-    /// `None`: for ever.
-    pub fn wait(&self) -> Option<Duration> {
-        if self.no_wait { Some(Duration::ZERO) } else { self.timeout }
-    }
-}
-
-/// The errors of the library name what can be done in Rust.
-fn lock_name(text: &str) -> Result<LockName, String> {
-    LockName::new(text).map_err(|error| match error {
-        InvalidName::TooLong { chars, .. } => format!("it has {chars} characters, more than {}", LockName::MAX_CHARS),
-        InvalidName::Character { .. } => "a name has no characters above U+FFFF".to_owned(),
-        error => error.to_string(),
-    })
-}
-
-/// Seconds, as for flock(1), or a time with units.
-fn seconds_or_units(text: &str) -> Result<Duration, String> {
-    match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds)
-            .map_err(|_| "not a time from 0 on: to wait for ever, leave it out".to_owned()),
-        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
-    }
 }
 
 /// Lists the named locks that are held or waited for, with holders and waiters: the most contended first
@@ -254,12 +146,12 @@ pub struct Quorum {
     nodes: Vec<String>,
 
     #[command(flatten)]
-    password: Password,
+    credentials: Credentials,
 }
 
 impl Quorum {
     pub fn nodes(&self) -> Result<Vec<Node>, Failure> {
-        nodes(&self.nodes, &self.password)
+        nodes(&self.nodes, &self.credentials)
     }
 }
 

@@ -13,8 +13,8 @@ use crate::{
     failure::Failure,
     options::Quorum,
     output::{one_line, print},
+    server::Address,
     table::table,
-    url::Address,
 };
 
 /// What a node said.

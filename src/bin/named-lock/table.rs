@@ -1,5 +1,7 @@
 //! Rows under each other, for people.
 
+use unicode_width::UnicodeWidthStr;
+
 use crate::output::shown;
 
 /// Columns as wide as what is in them; the last one has no width.
@@ -8,11 +10,15 @@ pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String 
     let mut widths = header.map(str::len);
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.width());
         }
     }
     let line = |cells: [&str; N]| {
-        let padded = cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect::<Vec<_>>();
+        let padded = cells
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width - cell.width())))
+            .collect::<Vec<_>>();
         format!("{}\n", padded.join("  ").trim_end())
     };
     std::iter::once(line(header)).chain(rows.iter().map(|row| line(row.each_ref().map(String::as_str)))).collect()

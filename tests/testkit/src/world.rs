@@ -41,6 +41,11 @@ pub fn is_mysql_5_7() -> bool {
     server().version().starts_with("5.7")
 }
 
+/// MariaDB has certificates of its own from 11.4 on, and MySQL in every build from 8.0 on.
+pub fn has_tls() -> bool {
+    !["5.7", "10."].iter().any(|old| server().version().starts_with(old))
+}
+
 pub fn connect() -> DbConnection {
     DbConnection::establish(server().url()).expect("a connection to the test server")
 }

@@ -1,7 +1,7 @@
-//! What is left of a lock if this program is killed (`kill -9`) while its command runs.
+//! Lets the command inherit the connection, as it inherits the locked file from flock(1).
 //!
-//! As with flock(1), the command inherits what holds the lock: here, the connection. So the lock stays held until the command, too,
-//! has ended. The driver's sockets are not inherited, and don't show their numbers. So the system is asked.
+//! If the supervisor is killed, the lock then stays held until the launcher has killed the command. The driver does not expose its
+//! socket, so the system is asked for it.
 
 /// The sockets that this process has, by their numbers.
 pub use system::Sockets;
@@ -39,10 +39,10 @@ mod system {
         }
     }
 
-    impl Inherited {
+    impl Drop for Inherited {
         /// Ends the connection, also for a process that has inherited it.
-        pub fn close(self) {
-            if let Some(socket) = self.0 {
+        fn drop(&mut self) {
+            if let Some(socket) = &self.0 {
                 // If the server was first, there is nothing to end.
                 let _ = shutdown(socket, Shutdown::Both);
             }
@@ -63,10 +63,6 @@ mod system {
     pub struct Sockets;
 
     pub struct Inherited;
-
-    impl Inherited {
-        pub fn close(self) {}
-    }
 
     impl Sockets {
         pub fn now() -> Self {

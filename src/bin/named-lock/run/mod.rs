@@ -1,109 +1,46 @@
 //! `run`.
 
+mod attempt;
 mod command;
+mod descendants;
+mod heartbeat;
 mod inheritance;
+mod launcher;
+mod options;
 mod signals;
+mod sql;
+mod supervise;
 mod waiting;
 
-use std::{
-    io::{self, IsTerminal},
-    time::Duration,
-};
+use std::time::Duration;
 
-use diesel_async::AsyncMysqlConnection;
-use diesel_named_lock::{
-    KeepAliveError, NamedLockError,
-    nonblocking::{
-        NamedLockGuard, WatchedGuard,
-        fence::{self, FenceError},
-    },
-};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
-use self::{command::Launch, inheritance::Sockets};
-use crate::{connect::ANSWER_LIMIT, exit_status, failure::Failure, options::Run, output::complain};
+use self::attempt::{NotRun, attempt};
+pub use self::{launcher::launch, options::Run};
+use crate::{failure::Failure, output::complain};
 
-type Guard = NamedLockGuard<AsyncMysqlConnection>;
-
-/// How often the session is asked whether it holds the lock.
-const INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 pub async fn run(options: &Run) -> Result<u8, Failure> {
     let lock = options.lock()?;
     let address = options.server.address()?;
-    let waits = signals::end_the_wait().map_err(signals::unavailable)?;
-    let before = Sockets::now();
-    let conn = address.connect().await?;
-    let inherited = Sockets::now().added_since(&before);
-    let waiting = io::stderr().is_terminal().then(|| tokio::spawn(waiting::report(address, lock.clone())));
-    let acquired = match options.wait() {
-        Some(wait) => timeout(wait.saturating_add(ANSWER_LIMIT), lock.acquire(conn)).await,
-        None => Ok(lock.acquire(conn).await),
-    };
-    if let Some(waiting) = waiting {
-        waiting.abort();
-        // It says nothing more after the command has begun, unless the terminal was stopped.
-        let _ = waiting.await;
-    }
-    let acquired = acquired.map_err(|_| Failure::unavailable("the server does not answer"))?;
-    let mut guard = acquired.map_err(|failed| not_acquired(&failed.error, options))?;
-    // Of a lock that is held exclusively, the turnstile.
-    let first_name = guard.names()[0].clone();
-    let token = match options.fenced {
-        true => match fence::next_token(&mut *guard, &first_name).await {
-            Ok(token) => Some(token),
-            Err(error) => return Err(released(guard, no_token(error)).await),
-        },
-        false => None,
-    };
-    let watched = keep_alive(guard).await?;
-    let launch = Launch { command: &options.command, token, on_loss: options.on_loss, waits };
-    let status = launch.run(&watched).await;
-    let released = watched.into_guard().await.release().await;
-    // A process that the command has left behind still has it.
-    inherited.close();
-    match released {
-        Ok(_) => status,
-        Err(failed) => {
-            let ended = status?;
-            complain(format!("{} (it ended with status {ended})", failed.error));
-            Ok(exit_status::LOST)
+    let (start, mut backoff) = (Instant::now(), FIRST_BACKOFF);
+    loop {
+        let failure = match attempt(options, &lock, &address, start).await {
+            Ok(status) => return Ok(status),
+            Err(NotRun::Skipped(_)) if options.is_quiet() => return Ok(options.conflict_exit_code),
+            Err(NotRun::Skipped(text)) => return Err(Failure { status: options.conflict_exit_code, text }),
+            Err(NotRun::Refused(failure)) => return Err(failure),
+            Err(NotRun::Disconnected(failure)) => failure,
+        };
+        // Without a time limit, the runs of a crontab would pile up unnoticed while the server is down.
+        let Some(left) = options.time_left(start).filter(|left| !left.is_zero()) else { return Err(failure) };
+        if options.verbose {
+            complain(format!("{failure}; retrying"));
         }
+        sleep(backoff.min(left)).await;
+        backoff = MAX_BACKOFF.min(backoff * 2);
     }
-}
-
-fn not_acquired(error: &NamedLockError, options: &Run) -> Failure {
-    let status = if error.is_timeout() { options.conflict_exit_code } else { exit_status::UNAVAILABLE };
-    Failure { status, text: error.to_string() }
-}
-
-fn no_token(error: FenceError) -> Failure {
-    match error {
-        FenceError::NoTable { .. } => Failure::unavailable(format!("{error} (`named-lock init --fence` prints it)")),
-        error => Failure::unavailable(error),
-    }
-}
-
-/// Every second, or more often if the server ends idle sessions sooner.
-async fn keep_alive(guard: Guard) -> Result<WatchedGuard<Guard>, Failure> {
-    let watched = match guard.keep_alive(INTERVAL).await {
-        Err(KeepAliveError::InvalidInterval { guard, longest: Some(longest), .. }) => {
-            guard.keep_alive(longest / 3).await
-        }
-        watched => watched,
-    };
-    match watched {
-        Ok(watched) => Ok(watched),
-        Err(error) => {
-            let failure = Failure::unavailable(format!("the lock can't be watched: {error}"));
-            Err(released(error.into_guard(), failure).await)
-        }
-    }
-}
-
-/// The lock is free before the failure is told.
-async fn released(guard: Guard, failure: Failure) -> Failure {
-    // If it can't be confirmed, the session was killed.
-    let _ = guard.release().await;
-    failure
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel_named_lock::nonblocking::{NamedLock, operator::holders};
 use tokio::time::{Instant, sleep};
 
-use crate::{failure::Failure, output::complain_aside, url::Address};
+use crate::{failure::Failure, output::complain_aside, server::Address};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{failure::Failure, url::Address};
+use crate::{failure::Failure, server::Address};
 
 const REFRESH: Duration = Duration::from_secs(1);
 

@@ -6,7 +6,7 @@ use unicode_width::UnicodeWidthChar;
 
 use super::lookout::View;
 use crate::{
-    lock_rows::{HEADER, is_of_holder, rows, waiting},
+    lock_rows::{HEADER, is_of_holder, merged, rows, waiting},
     output::one_line,
 };
 
@@ -39,7 +39,7 @@ impl Screen {
     }
 
     pub fn show(&mut self, view: View) {
-        match view {
+        match view.map(merged) {
             Ok(seen) => {
                 let of_locks = seen.locks.iter().map(|lock| lock.waiters.len()).sum::<usize>();
                 let of_families = seen.families.iter().map(waiting).sum::<usize>();

@@ -1,0 +1,187 @@
+//! Runs the command, and decides when its work has ended.
+
+use std::{pin::pin, time::Duration};
+
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    command::{self, Variables},
+    descendants::Descendants,
+    options::{OnLoss, Run},
+    signals::{Event, Signals},
+};
+use crate::{exit_status, failure::Failure, output::complain_aside};
+
+/// How often children are reaped without a SIGCHLD, which the parent of this process may have blocked.
+const POLL: Duration = Duration::from_millis(250);
+
+/// How long the launcher may take to report a signal that has reached the command directly.
+const SIGNAL_DELAY: Duration = Duration::from_millis(250);
+
+/// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be gone.
+pub async fn supervise(
+    options: &Run,
+    variables: &Variables,
+    lost: impl Future<Output = Instant>,
+) -> Result<u8, Failure> {
+    let (sender, mut events) = mpsc::unbounded_channel();
+    Signals::catch()
+        .and_then(|signals| signals.for_each(move |event| drop(sender.send(event))))
+        .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
+    let work = Work::new(command::start(&options.command(), variables)?, options);
+    let mut work = scopeguard::guard_on_unwind(work, |mut work| work.signal_all(Signal::KILL));
+    let (mut lost, mut is_lost) = (pin!(lost), false);
+    loop {
+        if let Some(status) = work.exit_status() {
+            return work.result(status);
+        }
+        tokio::select! {
+            biased;
+            deadline = &mut lost, if !is_lost => {
+                is_lost = true;
+                work.on_loss(deadline);
+            }
+            Some(event) = events.recv() => work.on_signal(event),
+            () = sleep_until(work.next_wakeup()) => {}
+        }
+        work.on_timers();
+    }
+}
+
+/// The command and its descendants.
+struct Work<'a> {
+    options: &'a Run,
+    command: Pid,
+    descendants: Descendants,
+    /// How and when the command itself has ended.
+    ended: Option<(WaitStatus, Instant)>,
+    /// The last signal that was sent to all.
+    signalled: Option<Signal>,
+    was_interrupted: bool,
+    has_timed_out: bool,
+    time_out_at: Option<Instant>,
+    kill_at: Option<Instant>,
+}
+
+impl<'a> Work<'a> {
+    fn new(command: Pid, options: &'a Run) -> Self {
+        Self {
+            options,
+            command,
+            descendants: Descendants::default(),
+            ended: None,
+            signalled: None,
+            was_interrupted: false,
+            has_timed_out: false,
+            time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
+            kill_at: None,
+        }
+    }
+
+    /// Returns the command's status once the lock may be released.
+    fn exit_status(&mut self) -> Option<u8> {
+        let has_descendants = self.reap() | self.descendants.has_orphans();
+        let (status, at) = self.ended?;
+        // What remains after a normal end is a daemon. After any other end, it is unfinished work.
+        let is_over = !has_descendants || (self.is_normal(status) && at.elapsed() >= SIGNAL_DELAY);
+        is_over.then(|| exit_status::of_process(status))
+    }
+
+    /// An interactive command may handle Ctrl-C and succeed later.
+    fn is_normal(&self, status: WaitStatus) -> bool {
+        self.signalled.is_none() && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
+    }
+
+    /// Returns whether any child remains.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if Some(pid) == self.running() => self.ended = Some((status, Instant::now())),
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Returns the command's process id, unless another process may have it by now.
+    fn running(&self) -> Option<Pid> {
+        self.ended.is_none().then_some(self.command)
+    }
+
+    fn result(&self, status: u8) -> Result<u8, Failure> {
+        match self.options.max_time.filter(|_| self.has_timed_out).map(humantime::format_duration) {
+            Some(limit) => {
+                let text = format!("`{}` was stopped after {limit} (--max-time)", self.options.name());
+                Err(Failure { status: exit_status::TIMED_OUT, text })
+            }
+            None => Ok(status),
+        }
+    }
+
+    fn on_signal(&mut self, event: Event) {
+        match (event, self.running()) {
+            (Event::Terminate(signal), _) => self.signal_all(signal),
+            (Event::Forward(signal), Some(command)) => drop(kill_process(command, signal)),
+            (Event::KeyboardInterrupt, _) => self.was_interrupted = true,
+            (Event::Forward(_) | Event::Child, _) => {}
+        }
+    }
+
+    fn on_loss(&mut self, deadline: Instant) {
+        let action = match self.options.on_loss {
+            OnLoss::Term => {
+                self.terminate();
+                self.kill_by(deadline);
+                "sending SIGTERM to the command"
+            }
+            OnLoss::Kill => {
+                self.kill_by(Instant::now());
+                "killing the command"
+            }
+            OnLoss::Nothing => "the command continues, perhaps not alone",
+        };
+        complain_aside(format!("THE LOCK IS LOST: {action}"));
+    }
+
+    fn next_wakeup(&self) -> Instant {
+        [self.time_out_at, self.kill_at].into_iter().flatten().fold(Instant::now() + POLL, Instant::min)
+    }
+
+    fn on_timers(&mut self) {
+        let now = Instant::now();
+        let has_ended_normally = self.ended.is_some_and(|(status, _)| self.is_normal(status));
+        if self.time_out_at.take_if(|at| *at <= now).is_some() && !has_ended_normally {
+            self.has_timed_out = true;
+            self.terminate();
+        }
+        if self.kill_at.take_if(|at| *at <= now).is_some() {
+            self.signal_all(Signal::KILL);
+        }
+        // The background jobs of a script ignore INT, and the children of a crashed command have had no signal at all.
+        let is_left_behind = !has_ended_normally && self.ended.is_some_and(|(_, at)| now - at >= self.options.grace);
+        if is_left_behind && !matches!(self.signalled, Some(Signal::TERM | Signal::KILL)) {
+            self.signal_all(Signal::TERM);
+        }
+    }
+
+    fn terminate(&mut self) {
+        self.signal_all(Signal::TERM);
+        if let Some(deadline) = Instant::now().checked_add(self.options.grace) {
+            self.kill_by(deadline);
+        }
+    }
+
+    fn kill_by(&mut self, deadline: Instant) {
+        self.kill_at = Some(self.kill_at.map_or(deadline, |at| at.min(deadline)));
+    }
+
+    fn signal_all(&mut self, signal: Signal) {
+        self.signalled = Some(signal);
+        self.descendants.signal(self.running(), signal);
+    }
+}

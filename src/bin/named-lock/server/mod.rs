@@ -1,0 +1,121 @@
+//! Which server is meant, and with which password.
+
+mod connect;
+mod env_file;
+mod option_file;
+mod text_file;
+mod tls;
+mod url;
+
+use std::{collections::HashSet, env, path::PathBuf};
+
+use clap::Args;
+
+pub use self::{connect::ANSWER_LIMIT, url::Address};
+use self::{option_file::ClientOptions, text_file::TextFile};
+use crate::failure::Failure;
+
+const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
+// Without what was given: it may be a URL with a password.
+const NO_NODE: &str =
+    "a node is its name, without `:` and `/`, and its URL, such as --node db-1=mysql://user@host/database";
+
+#[derive(Args)]
+pub struct Server {
+    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here; not so one in
+    /// DATABASE_URL, in a file or typed in [env: DATABASE_URL]
+    #[arg(long, help_heading = "Server")]
+    url: Option<String>,
+
+    /// Read DATABASE_URL from this file, such as an application's .env, instead of the environment
+    #[arg(long, value_name = "FILE", conflicts_with = "url", help_heading = "Server")]
+    env_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    credentials: Credentials,
+}
+
+#[derive(Args)]
+pub struct Credentials {
+    /// A MySQL option file, such as ~/.my.cnf. Its client group supplies what the URL leaves out. If it has a host or a socket, no URL is
+    /// needed
+    #[arg(long, value_name = "FILE", help_heading = "Server")]
+    defaults_file: Option<PathBuf>,
+
+    /// A file whose first line is the password
+    #[arg(long, value_name = "FILE", conflicts_with = "ask_password", help_heading = "Server")]
+    password_file: Option<PathBuf>,
+
+    /// Ask for the password on the terminal
+    #[arg(long, help_heading = "Server")]
+    ask_password: bool,
+}
+
+/// A node of a quorum.
+pub struct Node {
+    pub name: String,
+    pub address: Address,
+}
+
+impl Server {
+    /// Reads the files that the options name, and asks for the password if that is wanted.
+    pub fn address(&self) -> Result<Address, Failure> {
+        let url = match &self.env_file {
+            Some(path) => Some(env_file::database_url(path)?),
+            None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()).filter(|url| !url.is_empty()),
+        };
+        let defaults = self.credentials.defaults()?;
+        // Falling back to localhost could give each host a lock of its own.
+        if url.is_none() && defaults.get("host").or(defaults.get("socket")).is_none() {
+            return Err(Failure::usage(NO_SERVER));
+        }
+        Ok(address(url.as_deref(), &defaults)?.with_any_password(self.credentials.password()?))
+    }
+}
+
+/// Those of `NAME=URL`, all with one password if one is given.
+pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, Failure> {
+    // The first `=` may be one of the URL. Between two blanks, there is nothing.
+    let split = given
+        .iter()
+        .filter(|given| !given.is_empty())
+        .map(|given| given.split_once('=').filter(|(name, _)| !name.contains([':', '/'])));
+    let split = split.collect::<Option<Vec<_>>>().ok_or_else(|| Failure::usage(NO_NODE))?;
+    if split.len() < 3 {
+        return Err(Failure::usage(format!("a quorum has three nodes or more, not {}", split.len())));
+    }
+    let mut names = HashSet::new();
+    if let Some((name, _)) = split.iter().find(|(name, _)| !names.insert(name)) {
+        return Err(Failure::usage(format!("two nodes have the name `{name}`: give each node its own")));
+    }
+    let defaults = credentials.defaults()?;
+    let addresses = split.iter().map(|(_, url)| address(Some(url), &defaults)).collect::<Result<Vec<_>, _>>()?;
+    let password = credentials.password()?;
+    let names = split.into_iter().map(|(name, _)| name.to_owned());
+    let nodes = names.zip(addresses);
+    Ok(nodes.map(|(name, address)| Node { name, address: address.with_any_password(password.clone()) }).collect())
+}
+
+fn address(url: Option<&str>, defaults: &ClientOptions) -> Result<Address, Failure> {
+    let source = if url.is_some() { "URL" } else { "address" };
+    Address::new(url, defaults).map_err(|why| Failure::usage(format!("the {source} of the server is not valid: {why}")))
+}
+
+impl Credentials {
+    fn defaults(&self) -> Result<ClientOptions, Failure> {
+        Ok(self.defaults_file.as_deref().map(ClientOptions::read).transpose()?.unwrap_or_default())
+    }
+
+    fn password(&self) -> Result<Option<String>, Failure> {
+        if let Some(path) = &self.password_file {
+            let text = TextFile { kind: "password file", path }.read()?;
+            return Ok(Some(text.lines().next().unwrap_or_default().to_owned()));
+        }
+        if self.ask_password {
+            let asked = rpassword::prompt_password("Password: ");
+            let no_terminal = |error| format!("there is no terminal to ask for the password: {error}");
+            return asked.map(Some).map_err(no_terminal).map_err(Failure::usage);
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,102 @@
+//! Translates an application's URL, as Diesel and `diesel-async` accept it, for the driver of this program.
+
+use std::collections::BTreeMap;
+
+use mysql_async::{Opts, OptsBuilder};
+use url::Url;
+
+use super::{option_file::ClientOptions, tls::Tls};
+
+/// A host that vanishes while a lock is waited for would not be noticed otherwise.
+const KEEPALIVE_MS: &str = "60000";
+
+/// Parameters that matter only to the application. All other unknown ones are refused, because they may be misspelt TLS options.
+const IGNORED: [&str; 9] = [
+    "charset",
+    "collation",
+    "connection_limit",
+    "encoding",
+    "local_infile",
+    "pool",
+    "reconnect",
+    "serverVersion",
+    "timezone",
+];
+
+/// Where a server is, and how to log in there.
+#[derive(Clone)]
+pub struct Address {
+    pub(super) opts: OptsBuilder,
+    pub(super) tls: Tls,
+    /// Without user and password, for messages.
+    pub shown: String,
+}
+
+impl Address {
+    /// Takes what the URL leaves out from `defaults`. No error contains the password.
+    pub(super) fn new(url: Option<&str>, defaults: &ClientOptions) -> Result<Self, String> {
+        let default_host = defaults.get("host").filter(|_| url.is_none());
+        let mut url = parse(url.unwrap_or("mysql://localhost"))?;
+        let mut parameters: BTreeMap<_, _> = url.query_pairs().into_owned().collect();
+        parameters.retain(|name, _| !IGNORED.contains(&name.as_str()));
+        let mut take = |name, default: Option<&str>| parameters.remove(name).or(default.map(str::to_owned));
+        let [ca, cert, key] = ["ssl_ca", "ssl_cert", "ssl_key"].map(|name| take(name, defaults.get(name)));
+        let tls = Tls { mode: take("ssl_mode", defaults.ssl_mode()).map(|mode| mode.to_lowercase()), ca, cert, key };
+
+        let host = default_host.or(url.host_str()).unwrap_or_default().to_owned();
+        let wants_tcp = defaults.get("protocol").is_some_and(|protocol| protocol.eq_ignore_ascii_case("tcp"));
+        let default_socket =
+            defaults.get("socket").filter(|_| host == "localhost" && url.port().is_none() && !wants_tcp);
+        let socket = take("unix_socket", None).or(take("socket", default_socket));
+        let port = match (url.port(), defaults.get("port")) {
+            (None, Some(port)) => port.parse().map_err(|_| "the option file's `port` is no number up to 65535")?,
+            (port, _) => port.unwrap_or(3306),
+        };
+        let shown = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
+
+        // The URL's own values come later, and win. With `prefer_socket`, the driver would bypass a local proxy.
+        let ours = [("tcp_keepalive", KEEPALIVE_MS), ("prefer_socket", "false")];
+        url.query_pairs_mut().clear().extend_pairs(ours).extend_pairs(parameters);
+        let given = Opts::from_url(url.as_str()).map_err(|error| error.to_string())?;
+        let opts = OptsBuilder::from_opts(given.clone())
+            // The driver would look up `[::1]` as a name.
+            .ip_or_hostname(host.trim_matches(['[', ']']))
+            .tcp_port(port)
+            .user(given.user().or(defaults.get("user")))
+            .pass(given.pass().or(defaults.get("password")))
+            .db_name(given.db_name().or(defaults.get("database")))
+            // On a socket, the driver would ask for TLS and then not speak it.
+            .ssl_opts(tls.options(given.ssl_opts())?.filter(|_| socket.is_none()))
+            .socket(socket)
+            // `diesel-async` sets these two as well.
+            .stmt_cache_size(0)
+            .client_found_rows(true);
+        Ok(Self { opts, tls, shown })
+    }
+
+    /// `None`: that of the URL, if there is one.
+    pub(super) fn with_any_password(self, password: Option<String>) -> Self {
+        match password {
+            Some(password) => Self { opts: self.opts.pass(Some(password)), ..self },
+            None => self,
+        }
+    }
+}
+
+fn parse(text: &str) -> Result<Url, String> {
+    let mut url = Url::parse(text).map_err(|error| {
+        format!("{error} (it is like mysql://user:password@host:3306/database, with %XX for special characters)")
+    })?;
+    // Whatever comes after an unescaped `?`, `#` or `/` of a password would be shown.
+    if [url.path(), url.query().unwrap_or(""), url.fragment().unwrap_or("")].iter().any(|part| part.contains('@')) {
+        return Err("there is an `@` after the host; write special characters of a password as %XX".to_owned());
+    }
+    if url.path_segments().is_some_and(|segments| segments.count() > 1) {
+        return Err("after the host comes the database, and nothing else".to_owned());
+    }
+    if url.scheme() == "mariadb" {
+        // If this fails, the driver refuses the scheme.
+        let _ = url.set_scheme("mysql");
+    }
+    Ok(url)
+}

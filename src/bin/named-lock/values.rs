@@ -1,0 +1,26 @@
+//! Parses the values of options.
+
+use std::time::Duration;
+
+use diesel_named_lock::{InvalidName, LockName};
+
+/// The errors of the library name what can be done in Rust.
+pub fn lock_name(text: &str) -> Result<LockName, String> {
+    LockName::new(text).map_err(|error| match error {
+        InvalidName::TooLong { chars, .. } => format!("it has {chars} characters, more than {}", LockName::MAX_CHARS),
+        InvalidName::Character { .. } => "a name has no characters above U+FFFF".to_owned(),
+        error => error.to_string(),
+    })
+}
+
+/// Parses seconds, as flock(1) does, or a time with units.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    match text.parse::<f64>() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| "not a time from 0 on".to_owned()),
+        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
+    }
+}
+
+pub fn positive_duration(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "it must be more than 0".to_owned())
+}

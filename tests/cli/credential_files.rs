@@ -1,0 +1,98 @@
+//! Password files, option files and env files.
+
+use std::fs;
+
+use testkit::{program::Finished, world::server};
+use url::Url;
+
+use crate::{
+    login::{IN_URL, PASSWORD, account, url_of},
+    stage::*,
+};
+
+fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, content).unwrap();
+    finish(tool_at(url, &["holder", "x", option, file.path().to_str().unwrap()]))
+}
+
+fn as_editors_save(text: &str) -> [Vec<u8>; 7] {
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    [
+        text.into(),
+        text.trim_end().into(),
+        text.replace('\n', "\r").into(),
+        text.chars().map(|latin1| latin1 as u8).collect(),
+        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        windows.into(),
+    ]
+}
+
+#[test]
+fn each_file_works_as_editors_save_it() {
+    let (user, tcp) = (account(""), server().tcp_url());
+    let port = Url::parse(tcp).unwrap().port().unwrap();
+    let options = format!(
+        "[client]\n# café\nhost = 127.0.0.1\nport={port} # it's a comment\n  user={user}\ncompress\npassword = \"{PASSWORD}\"\n\
+         [mysqldump]\nuser=other\n"
+    );
+    let variables = format!(
+        "LOGIN={user}:{IN_URL}\n# café\nTITLE=two words\nexport DATABASE_URL=\"{}\"\n",
+        url_of("${LOGIN}", tcp)
+    );
+    for (url, option, text) in [
+        (&*url_of(&user, tcp), "--password-file", format!("{PASSWORD}\n")),
+        ("", "--defaults-file", options),
+        ("mysql://127.0.0.1:1", "--env-file", variables),
+    ] {
+        for content in as_editors_save(&text) {
+            let free = log_in(url, option, &content);
+            assert_eq!(free.stdout, "`x` is free\n", "{}: {}", content.escape_ascii(), free.stderr);
+        }
+    }
+}
+
+#[test]
+fn an_option_file_supplies_what_the_url_leaves_out() {
+    let (user, folder) = (account(""), tempfile::tempdir().unwrap());
+    fs::write(folder.path().join("a.cnf"), format!("[client]\nloose-password='{PASSWORD}'\n[mysqld]")).unwrap();
+    let (folder, (_, socket)) = (folder.path().display(), server().url().split_once("unix_socket=").unwrap());
+    for (url, options) in [
+        (&*url_of(&user, server().tcp_url()), format!("user=other\nport=1\nsocket=/none\n!include {folder}/a.cnf")),
+        ("", format!("password=old\n!includedir {folder}\nuser={user}\nsocket={socket}")),
+    ] {
+        let free = log_in(url, "--defaults-file", format!("[client]\n{options}"));
+        assert_eq!(free.stdout, "`x` is free\n", "{options}: {}", free.stderr);
+    }
+    for (options, message) in [
+        ("ssl-mode=VERIFY_IDENTITY", "no connection"),
+        ("ssl-verify-server-cert", "no connection"),
+        (r##"ssl-ca="/no\ssuch\\[file];\"#\d""##, r##"/no such\[file];"#\d: No such file"##),
+    ] {
+        let refused = log_in(server().tcp_url(), "--defaults-file", format!("[client]\n{options}"));
+        assert_one_sentence(&refused.stderr, message);
+    }
+}
+
+#[test]
+fn a_wrong_file_is_named_and_not_quoted() {
+    for option in ["--password-file", "--defaults-file", "--env-file"] {
+        let refused = finish(tool(&["holder", "x", option, "/no/such/file"]));
+        assert_eq!(refused.status, 64);
+        assert_one_sentence(&refused.stderr, "file /no/such/file: No such file");
+    }
+    for (option, content, message) in [
+        ("--defaults-file", "[mysql]\npassword=secret", "no group [client]"),
+        ("--defaults-file", "[client\npassword=secret", "line 1"),
+        ("--defaults-file", "[client]\npassword=secret", "no server is named"),
+        ("--defaults-file", "[client]\nssl-mdoe=required", "unknown TLS option `ssl_mdoe`"),
+        ("--env-file", "DATABASE_URL='secret", "no valid line DATABASE_URL"),
+        ("--env-file", "DATABASE_URL=secret\nDATABASE_URL=other", "twice"),
+        ("--env-file", "D\0A\0", "save it as UTF-8"),
+    ] {
+        let refused = log_in("", option, content);
+        assert_one_sentence(&refused.stderr, message);
+        assert!(refused.status == 64 && !refused.stderr.contains("secret"), "{refused:?}");
+    }
+}

@@ -1,0 +1,270 @@
+//! `run`: the command's work never continues without the lock.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
+use testkit::{program::Program, proxy::Proxy, world::*};
+
+use crate::{stage::*, terminal::Terminal};
+
+/// Returns the process id that a script prints as `label=…;`.
+#[track_caller]
+fn pid(program: &Program, label: &str) -> Pid {
+    let find = || {
+        let output = program.stdout.to_string();
+        output.split(&format!("{label}=")).skip(1).find_map(|rest| Pid::from_raw(rest.split_once(';')?.0.parse().ok()?))
+    };
+    wait_until(label, || find().is_some());
+    find().unwrap()
+}
+
+fn state(pid: Pid) -> Option<char> {
+    fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.chars().next()
+}
+
+fn is_running(pid: Pid) -> bool {
+    !matches!(state(pid), None | Some('Z' | 'X'))
+}
+
+/// Returns when `./step` runs.
+fn start(name: &str, arguments: &[&str]) -> (Program, Pid) {
+    let program = Program::start(&mut tool(&[&["run", name], arguments].concat()));
+    let step = pid(&program, "step");
+    (program, step)
+}
+
+#[track_caller]
+fn assert_still_held(name: &str) {
+    assert_eq!(finish(tool(&["run", "-w", "0.5", name, "true"])).status, 75);
+}
+
+fn await_ping(proxy: &Proxy) {
+    proxy.silence();
+    proxy.until_withheld();
+    proxy.resume();
+}
+
+#[test]
+fn all_descendants_get_a_signal_and_the_lock_is_released_last() {
+    for (signal, script) in [
+        (Signal::TERM, "./job"),
+        (Signal::HUP, "./job"),
+        (Signal::TERM, "trap 'exit 143' TERM; setsid --fork ./step; sleep 240 & wait"),
+    ] {
+        let name = fresh("tree");
+        let (mut program, step) = start(&name, &["-c", script]);
+        program.signal(signal);
+        program.stdout.wait_for("step cleans up");
+        assert_still_held(&name);
+        let ended = program.finish();
+        assert_eq!(ended.status, 128 + signal.as_raw());
+        assert!(!is_running(step) && !ended.stdout.contains("job continues"), "{ended:?}");
+        assert_free(&name);
+    }
+}
+
+#[test]
+fn after_a_loss_all_descendants_get_term_and_time_to_clean_up() {
+    let name = fresh("grace");
+    let (mut program, _) = start(&name, &["-q", "-E", "0", "--grace", "1h", "--idle-limit", "1h", "./job"]);
+    kill(holder(&name).unwrap());
+    program.stdout.wait_for("step cleans up");
+    let ended = program.finish();
+    assert_eq!(ended.status, 76);
+    assert!(ended.stderr.contains("THE LOCK IS LOST") && !ended.stderr.contains("manager"), "{ended:?}");
+}
+
+#[test]
+fn after_a_loss_whatever_survives_term_is_killed() {
+    let runs = [
+        &["--on-loss", "kill", "./job"][..],
+        &["--grace", "0.1", "./job"],
+        &["--grace", "0.1", "-c", "./step | cat"],
+        &["--grace", "0.1", "-c", "trap '' TERM; ./job"],
+    ];
+    let runs = runs.map(|arguments| {
+        let name = fresh("stubborn");
+        let started = start(&name, &[&["--idle-limit", "1h"], arguments].concat());
+        kill(holder(&name).unwrap());
+        started
+    });
+    for (mut program, step) in runs {
+        assert_eq!(program.status(), 76);
+        assert!(!is_running(step) && !program.finish().stdout.contains("job continues"));
+    }
+}
+
+#[test]
+fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
+    let name = fresh("crash");
+    let (mut program, _) = start(&name, &["--grace", "0", "-c", "echo \"job=$$;\"; exec ./job"]);
+    kill_process(pid(&program, "job"), Signal::KILL).unwrap();
+    program.stdout.wait_for("step cleans up");
+    assert_still_held(&name);
+    assert_eq!(program.finish().status, 128 + 9);
+}
+
+#[test]
+fn a_host_that_vanishes_loses_the_lock_and_kills_its_work() {
+    let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
+    let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "6", "--grace", "1h", "./job"]);
+    proxy.silence();
+    assert_eq!(finish(tool(&["run", &name, "true"])).status, 0);
+    wait_until("the work to be killed", || !is_running(step));
+    proxy.close();
+    assert_eq!(program.status(), 76);
+}
+
+/// Only MySQL shows the variables of another session.
+#[test]
+fn the_idle_limit_is_a_minute_by_default() {
+    if !is_mysql() {
+        return;
+    }
+    let name = fresh("minute");
+    let program = Program::start(&mut tool(&["run", &name, "-c", "echo ready; read line"]));
+    program.stdout.wait_for("ready");
+    let query = format!(
+        "SELECT CAST(VARIABLE_VALUE AS SIGNED) AS number
+         FROM performance_schema.variables_by_thread JOIN performance_schema.threads USING (THREAD_ID)
+         WHERE VARIABLE_NAME = 'wait_timeout' AND PROCESSLIST_ID = {}",
+        holder(&name).unwrap()
+    );
+    assert_eq!(number(&mut connect(), &query), Some(60));
+}
+
+#[test]
+fn after_kill_9_the_lock_is_still_kept_alive_and_a_loss_still_stops_the_work() {
+    let (name, proxy) = (fresh("kill_9"), Proxy::to(server()));
+    let (mut program, step) = start(&name, &["--url", proxy.url(), "--on-loss", "kill", "./job"]);
+    program.signal(Signal::KILL);
+    assert_eq!(program.status(), 128 + 9);
+    await_ping(&proxy);
+    assert!(is_running(step));
+    kill(holder(&name).unwrap());
+    wait_until("the work to be killed", || !is_running(step));
+}
+
+#[test]
+fn kill_9_of_the_process_group_leaves_no_work_in_another_group() {
+    let script =
+        "exec setsid named-lock run $0 --grace 0 -c \"echo 'group=$$;' supervisor=\\$PPID\\;; setsid ./step; :\"";
+    let name = fresh("group");
+    let mut program = Program::start(shell(script).arg(&name));
+    let [group, supervisor, _] = ["group", "supervisor", "step"].map(|label| pid(&program, label));
+    wait_until("the supervisor to detach", || getsid(Some(supervisor)) == Ok(supervisor));
+    kill_process_group(group, Signal::KILL).unwrap();
+    program.stdout.wait_for("step cleans up");
+    assert_still_held(&name);
+    program.finish();
+    assert_free_soon(&name);
+}
+
+#[test]
+fn kill_9_of_the_supervisor_kills_the_work_and_nothing_else() {
+    let script = r#"sleep 240 & echo "other=$!;"; exec named-lock run $0 -c 'echo "supervisor=$PPID;"; ./job'"#;
+    let mut program = Program::start(shell(script).arg(fresh("supervisor")));
+    let [other, supervisor, step] = ["other", "supervisor", "step"].map(|label| pid(&program, label));
+    kill_process(supervisor, Signal::KILL).unwrap();
+    assert_eq!(program.status(), 76);
+    wait_until("the work to be killed", || !is_running(step));
+    assert!(is_running(other));
+    kill_process(other, Signal::KILL).unwrap();
+}
+
+#[test]
+fn a_run_that_is_killed_while_it_waits_never_starts() {
+    let name = fresh("waiter");
+    let _elsewhere = hold_elsewhere(&name);
+    let mut program = Program::start(&mut tool(&["run", "--verbose", &name, "echo", "ran"]));
+    program.stderr.wait_for("waiting for");
+    program.signal(Signal::KILL);
+    assert_eq!(program.finish().stdout, "");
+}
+
+#[test]
+fn a_command_keeps_its_terminal_and_after_ctrl_z_its_lock() {
+    let (name, proxy) = (fresh("suspended"), Proxy::to(server()));
+    let script = r#"set -m; named-lock run $0 -c 'echo "job=$$;"; read line </dev/tty; echo "got $line"'
+                    echo "suspended with $?"; read line; fg"#;
+    let (mut terminal, mut program) = Terminal::start(shell(script).arg(&name).env("DATABASE_URL", proxy.url()));
+    let job = pid(&program, "job");
+    terminal.type_in("\x1a");
+    program.stdout.wait_for("suspended with 148");
+    wait_until("the command to stop", || state(job) == Some('T'));
+    await_ping(&proxy);
+    assert_still_held(&name);
+    terminal.type_in("\ninput\n");
+    program.stdout.wait_for("got input");
+    assert_eq!(program.status(), 0);
+}
+
+#[test]
+fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
+    let name = fresh("ctrl_c");
+    let (mut terminal, mut program) = Terminal::start(shell("named-lock run $0 sed s/ping/pong/; exit 0").arg(&name));
+    terminal.type_in("ping\n");
+    program.stdout.wait_for("pong");
+    terminal.type_in("\x03");
+    assert_eq!(program.status(), 128 + 2);
+    assert_free(&name);
+}
+
+#[test]
+fn ctrl_c_also_ends_background_jobs_which_ignore_it() {
+    let script = "trap 'read line; exit 1' INT; ./step & wait";
+    let (mut terminal, mut program) =
+        Terminal::start(&tool(&["run", &fresh("background"), "--grace", "0", "-c", script]));
+    let step = pid(&program, "step");
+    terminal.type_in("\x03\n");
+    assert_eq!(program.status(), 1);
+    assert!(!is_running(step));
+}
+
+#[test]
+fn other_signals_go_to_the_command_alone() {
+    let script = r#"for s in USR1 USR2 ALRM WINCH; do trap "echo got $s" $s; done
+                    ./step & while kill -0 $!; do sleep 0.05; done"#;
+    let (mut program, step) = start(&fresh("usr1"), &["-c", script]);
+    for (signal, name) in
+        [(Signal::USR1, "USR1"), (Signal::USR2, "USR2"), (Signal::ALARM, "ALRM"), (Signal::WINCH, "WINCH")]
+    {
+        program.signal(signal);
+        program.stdout.wait_for(&format!("got {name}"));
+    }
+    assert!(is_running(step));
+    program.signal(Signal::TERM);
+    assert_eq!(program.status(), 128 + 15);
+}
+
+#[test]
+fn a_daemon_survives_a_normal_end() {
+    for status in [0, 3] {
+        let name = fresh("daemon");
+        let (mut program, step) = start(&name, &["--grace", "0", "-c", &format!("./step & exit {status}")]);
+        assert_eq!(program.status(), status);
+        assert_free(&name);
+        assert!(is_running(step));
+        kill_process(step, Signal::KILL).unwrap();
+    }
+}
+
+#[test]
+fn the_first_process_of_a_container_reaps_orphans() {
+    let Some(mut container) = container() else { return };
+    // A zombie can still be signalled. One is a descendant of the command, and one is not.
+    let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
+        for orphan in $OTHER $(sleep 240 >/dev/null & echo $!); do while kill $orphan; do sleep 0.05; done; done'"#;
+    container.args(["sh", "-c", script, &fresh("init")]);
+    assert_eq!(finish(container).status, 0);
+}
+
+#[test]
+fn a_command_that_exceeds_its_time_is_stopped_with_its_descendants() {
+    let name = fresh("slow");
+    let script = "trap '' TERM; sleep 300 | cat";
+    let ended = finish(tool(&["run", "-q", &name, "--max-time", "0.3", "--grace", "0.1", "-c", script]));
+    assert_eq!(ended.status, 124);
+    assert_one_sentence(&ended.stderr, "was stopped after 300ms (--max-time)");
+    assert_free(&name);
+}

@@ -1,0 +1,63 @@
+//! The command lines of flock(1), side by side with flock.
+
+use testkit::{program::Program, world::fresh};
+
+use crate::stage::*;
+
+/// Runs each line with both programs, while another process holds the lock with the option `held`.
+fn assert_same(held: Option<&str>, lines: &[&str]) {
+    let folder = tempfile::tempdir_in("/tmp").unwrap();
+    let start = |line: &str| Program::start(shell(line).env("LOCK", folder.path().join("lock")));
+    let programs = ["flock", "named-lock run"];
+    let holders =
+        held.map(|held| programs.map(|program| start(&format!("{program} {held} $LOCK -c 'echo ready; cat'"))));
+    holders.iter().flatten().for_each(|holder| holder.stdout.wait_for("ready"));
+    for line in lines {
+        let [theirs, ours] = programs.map(|program| start(&line.replace("flock", program)).finish());
+        assert_eq!((ours.status, ours.stdout), (theirs.status, theirs.stdout), "{line}: {}", ours.stderr);
+    }
+}
+
+#[test]
+fn a_free_lock_runs_the_same_command() {
+    let lines = [
+        "flock $LOCK echo -n -c --name x -- y",
+        "flock -- $LOCK echo ran",
+        "flock $LOCK -c 'echo a | tr a b; exit 3'",
+        "flock $LOCK --command 'kill $$'",
+        "SHELL=/bin/bash flock $LOCK -c 'echo $0'",
+        "SHELL= flock $LOCK -c 'echo $0'",
+        "flock $LOCK ./bare 'a  b' c",
+        "PATH=$PWD:$PATH flock $LOCK bare",
+        "echo input | flock -xn $LOCK cat",
+        "flock -e -w .007 $LOCK echo ran",
+        "exec 7</dev/null; echo $(($(flock -o $LOCK ls /dev/fd | wc -l) - $(ls /dev/fd | wc -l)))",
+        "flock --no-fork $LOCK echo ran",
+        "flock --verbose $LOCK true 2>&1 | cut -d: -f2 | tr -d 0-9 | grep -v waiting",
+        "flock -V >/dev/null",
+        "flock -F -o $LOCK true",
+        "flock $LOCK -c",
+        "flock $LOCK -c true more",
+        "flock $LOCK",
+    ];
+    assert_same(None, &lines);
+}
+
+#[test]
+fn the_same_runs_exclude_each_other() {
+    let options = ["-n", "--nb -x", "--nonblock -s", "--wait 0.1 -e", "--timeout=0 --shared"];
+    let lines = options.map(|options| format!("flock -E 9 {options} $LOCK echo ran"));
+    for held in ["", "-x", "-s"] {
+        assert_same(Some(held), &lines.each_ref().map(String::as_str));
+    }
+}
+
+#[test]
+fn options_may_follow_the_name_and_file_descriptors_are_refused() {
+    let name = fresh("first");
+    assert_eq!(finish(tool(&["run", &name, "-n", "--", "echo", "--", "ran"])).stdout, "-- ran\n");
+    for arguments in [&["run", "9"][..], &["run", "-u", "9"], &["run", "-c", "true"], &["run", "--", "true"], &["run"]]
+    {
+        assert_eq!(finish(tool(arguments)).status, 64, "{arguments:?}");
+    }
+}
