@@ -82,9 +82,7 @@ impl Connection {
 /// What a statement binds. Static, since the C library keeps pointers.
 pub enum Parameter {
     Text(&'static str),
-    Binary(&'static str),
     Seconds(&'static u32),
-    Session(&'static Cell<i64>),
 }
 
 impl Parameter {
@@ -92,9 +90,7 @@ impl Parameter {
         use ffi::enum_field_types::*;
         match *self {
             Self::Text(text) => bind(MYSQL_TYPE_STRING, text.as_ptr(), text.len()),
-            Self::Binary(bytes) => bind(MYSQL_TYPE_BLOB, bytes.as_ptr(), bytes.len()),
             Self::Seconds(seconds) => bind(MYSQL_TYPE_LONG, ptr::from_ref(seconds), size_of::<u32>()),
-            Self::Session(id) => bind(MYSQL_TYPE_LONGLONG, id.as_ptr(), size_of::<i64>()),
         }
     }
 }

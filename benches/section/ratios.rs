@@ -1,7 +1,7 @@
-//! A table of this crate, the floor, and the same by hand.
+//! A table of this crate, bare queries, and the same by hand.
 
 use crate::{
-    contenders::{Contender, FLOOR},
+    contenders::Contender,
     rounds::{ROUNDS, interleaved, median},
 };
 
@@ -12,14 +12,13 @@ pub fn print(contenders: &mut [Contender]) {
     let last = contenders.len() - 1;
 
     println!("medians of {ROUNDS} interleaved batches of sections\n");
-    println!("{:26}{:>10}{:>15}{:>18}", "", "µs", "of the floor", "of by hand");
+    println!("{:30}{:>10}{:>15}{:>18}", "", "µs", "of the first", "of by hand");
     for (index, Contender { title, .. }) in contenders.iter().enumerate() {
         println!(
-            "{title:26}{:>10.1}{:>15.2}{:>18.2}",
+            "{title:30}{:>10.1}{:>15.2}{:>18.2}",
             median_of(&|round| round[index]),
-            median_of(&|round| round[index] / round[FLOOR]),
+            median_of(&|round| round[index] / round[0]),
             median_of(&|round| round[index] / round[last]),
         );
     }
-    println!("{:26}{:>10}{:>15}{:>18}", "the aim for ours", "", "≤ 1.10", "≤ 0.42");
 }

@@ -11,11 +11,11 @@ from importlib.metadata import version
 
 def facts():
     lock = Path("benches/peers/Cargo.lock").read_text()
-    crates = {name: crate(lock, name) for name in ("diesel", "distributed-lock-mysql", "sqlx", "tokio")}
+    crates = {name: crate(lock, name) for name in ("diesel", "diesel-async", "distributed-lock-mysql", "sqlx", "tokio")}
     return {
         "command": "`benches/run`",
         "date": datetime.date.today().isoformat(),
-        "commit": output("git", "describe", "--always", "--dirty"),
+        "commit": output("git", "rev-parse", "--short", "HEAD"),
         "machine": f"{processor()}, {output('nproc')} CPUs, {memory()}",
         "system": f"{system()}, Linux {platform.release()}",
         "client library": client_library(),

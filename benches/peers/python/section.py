@@ -16,9 +16,9 @@ from sqlalchemy_dlock import create_sadlock
 TIMEOUT = 10
 
 
-def pymysqllock(socket, title, **options):
-    """A connection and a thread for each section: it knows no other use. What can be chosen is how to connect."""
-    options.update(user="root", unix_socket=socket)
+def pymysqllock(socket):
+    """A connection and a thread for each section: it knows no other use."""
+    options = {"user": "root", "unix_socket": socket, "ssl_disabled": True}
     host = pymysql.connect(**options).host_info
     assert "UNIX socket" in host, host
     locker = Locker(**options)
@@ -28,7 +28,7 @@ def pymysqllock(socket, title, **options):
         assert lock.acquire(timeout=TIMEOUT)
         lock.release()
 
-    return f"PyMySQLLock {version('PyMySQLLock')}, PyMySQL {version('PyMySQL')}, {title}", section
+    return f"PyMySQLLock {version('PyMySQLLock')}, PyMySQL {version('PyMySQL')}", section
 
 
 def sqlalchemy_dlock(socket):
@@ -45,8 +45,7 @@ def sqlalchemy_dlock(socket):
 
 
 PEERS = {
-    "PyMySQLLock": lambda socket: pymysqllock(socket, "no TLS", ssl_disabled=True),
-    "PyMySQLLock-as-it-comes": lambda socket: pymysqllock(socket, "as it comes"),
+    "PyMySQLLock": pymysqllock,
     "sqlalchemy-dlock": sqlalchemy_dlock,
 }
 

@@ -2,11 +2,6 @@
 
 use std::{fs, process, time::Instant};
 
-use serde::Serialize;
-
-/// Of a timed case, how many processors others may use.
-const LIMIT: f64 = 0.1;
-
 /// In which Linux tells processor time (`proc(5)`, `sysconf(_SC_CLK_TCK)`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -14,14 +9,6 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub fn micros_of(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a process");
     parse(&stat).expect("a line as in proc(5)").ticks / TICKS_PER_SECOND * 1e6
-}
-
-/// What others used while a case was measured.
-#[derive(Serialize)]
-pub struct Others {
-    /// In processors.
-    pub others: f64,
-    pub limit: f64,
 }
 
 pub struct Watch {
@@ -34,9 +21,10 @@ impl Watch {
         Self { ticks: ticks_of_others(), start: Instant::now() }
     }
 
-    pub fn others(&self) -> Others {
+    /// How many CPUs other processes have used since the start, on average.
+    pub fn others(&self) -> f64 {
         let ticks = (ticks_of_others() - self.ticks).max(0.0);
-        Others { others: ticks / TICKS_PER_SECOND / self.start.elapsed().as_secs_f64(), limit: LIMIT }
+        ticks / TICKS_PER_SECOND / self.start.elapsed().as_secs_f64()
     }
 }
 

@@ -1,86 +1,76 @@
-//! What the tables are made of.
+//! The rows of the tables.
 
 use serde::Serialize;
 use test_server::Server;
 
-use crate::rounds::median;
+use crate::{contenders::Contender, rounds::median};
 
-/// One figure: a row of a table, on one of the servers.
+/// One row of a table, on one server.
 #[derive(Serialize)]
 pub struct Figure {
-    /// The table's title.
-    case: &'static str,
+    table: &'static str,
     server: String,
-    /// The row's.
-    contender: String,
+    row: String,
     value: f64,
     unit: &'static str,
-    ratio: Option<Ratio>,
-    aim: Option<Aim>,
-    /// What the value is made up of, if that is known.
-    parts: Vec<(&'static str, f64)>,
-    /// How many of what makes it hard, for the chart of cost against size.
-    size: Option<u32>,
-}
-
-#[derive(Serialize)]
-struct Ratio {
-    value: f64,
-    /// Of what to what.
-    of: &'static str,
-    /// Of a client that is pinned: how far apart the middle half of the rounds is, in parts of the ratio. Rounds that disagree were
-    /// disturbed. (Threads that wake each other disagree by themselves.)
+    /// To the first row of the table.
+    ratio: Option<f64>,
+    /// The interquartile range of the rounds, as a fraction of their median. A count has none.
     spread: Option<f64>,
-}
-
-#[derive(Serialize, Clone, Copy)]
-pub enum Aim {
-    RatioAtLeast(f64),
-    ValueAtMost(f64),
+    /// What the value consists of, where that is known.
+    parts: Vec<(&'static str, f64)>,
 }
 
 impl Figure {
+    /// The median of the rounds.
     pub fn new(
-        case: &'static str,
+        table: &'static str,
         server: &Server,
-        contender: impl Into<String>,
-        value: f64,
+        row: impl Into<String>,
+        rounds: &[f64],
         unit: &'static str,
     ) -> Self {
-        // `MariaDB 10.11.19`, without what its packager added.
+        // The version without the packager's suffix.
         let version = server.version().split('-').next().unwrap_or_default();
         let server = format!("{} {version}", server.product());
-        let contender = contender.into();
-        Self { case, server, contender, value, unit, ratio: None, aim: None, parts: Vec::new(), size: None }
-    }
-
-    pub fn ratio(mut self, of: &'static str, value: f64) -> Self {
-        self.ratio = Some(Ratio { value, of, spread: None });
-        self
-    }
-
-    /// The median of the rounds of a client that is pinned.
-    pub fn ratio_of_rounds(mut self, of: &'static str, rounds: impl Iterator<Item = f64>) -> Self {
-        let mut ratios: Vec<f64> = rounds.collect();
-        let value = median(ratios.iter().copied());
-        ratios.sort_by(f64::total_cmp);
-        let spread = (ratios[ratios.len() * 3 / 4] - ratios[ratios.len() / 4]) / value;
-        self.ratio = Some(Ratio { value, of, spread: Some(spread) });
-        self
-    }
-
-    pub fn aim(mut self, aim: impl Into<Option<Aim>>) -> Self {
-        self.aim = aim.into();
-        self
+        let value = median(rounds.iter().copied());
+        Self { table, server, row: row.into(), value, unit, ratio: None, spread: spread(rounds), parts: Vec::new() }
     }
 
     pub fn parts(mut self, parts: impl Into<Vec<(&'static str, f64)>>) -> Self {
         self.parts = parts.into();
         self
     }
+}
 
-    pub fn size(mut self, size: u32) -> Self {
-        self.size = Some(size);
-        self
-    }
+/// Compares each row with the first, round by round. A row is its title and its index in a round.
+pub fn compare<'a>(
+    table: &'static str,
+    server: &Server,
+    rows: impl IntoIterator<Item = (&'a str, usize)>,
+    rounds: &[Vec<f64>],
+    unit: &'static str,
+) -> Vec<Figure> {
+    let mut first = None;
+    let figure = |(title, index): (&str, usize)| {
+        let first = *first.get_or_insert(index);
+        let values: Vec<_> = rounds.iter().map(|round| round[index]).collect();
+        let ratios: Vec<_> = rounds.iter().map(|round| round[index] / round[first]).collect();
+        let spread = spread(if index == first { &values } else { &ratios });
+        Figure { ratio: Some(median(ratios.into_iter())), spread, ..Figure::new(table, server, title, &values, unit) }
+    };
+    rows.into_iter().map(figure).collect()
+}
+
+/// Times the contenders in interleaved rounds, and compares each with the first.
+pub fn time(table: &'static str, server: &Server, contenders: &mut [Contender]) -> Vec<Figure> {
+    let rounds = crate::rounds::interleaved(contenders);
+    compare(table, server, contenders.iter().map(|contender| contender.title).zip(0..), &rounds, "µs")
+}
+
+fn spread(rounds: &[f64]) -> Option<f64> {
+    let mut sorted = rounds.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let quartile = |number| sorted[sorted.len() * number / 4];
+    (sorted.len() > 1).then(|| (quartile(3) - quartile(1)) / quartile(2))
 }

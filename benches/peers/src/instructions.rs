@@ -6,10 +6,10 @@ use test_server::{Product, Server};
 
 use crate::{
     callgrind::{self, Instructions, Origin},
-    contenders::{self, Contender, FLOOR},
-    figure::{Aim, Figure},
+    contenders::{self, Contender},
+    figure::Figure,
     nonblocking,
-    section::OURS,
+    section::socket,
 };
 
 /// What connecting and preparing cost is the same for both, and so not in the difference.
@@ -28,25 +28,18 @@ const PARTS: [(Origin, &str); 6] = [
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
-    let counts: Vec<_> = contenders(server.url())
-        .map(|contender| (contender.title, of_a_section(contender.title, server.url())))
-        .collect();
-    let sum = |instructions: &Instructions| instructions.values().sum::<f64>();
-    let floor = sum(&counts[FLOOR].1);
-    let limit = Aim::ValueAtMost(if server.product().is_mariadb() { 25_500.0 } else { 31_500.0 });
-    let figure = |(index, (title, instructions)): (usize, &(&'static str, Instructions))| {
+    let figure = |Contender { title, .. }| {
+        let instructions = of_a_section(title, server.url());
         let parts = PARTS.map(|(origin, name)| (name, instructions.get(&origin).copied().unwrap_or(0.0)));
-        Figure::new("Client CPU of a section", &server, *title, sum(instructions), "instructions")
-            .ratio("its : the C client's, same questions", sum(instructions) / floor)
-            .aim((index == OURS).then_some(limit))
-            .parts(parts)
+        Figure::new("Client instructions per section", &server, title, &[instructions.values().sum()], "").parts(parts)
     };
-    counts.iter().enumerate().map(figure).collect()
+    contenders(server.url()).map(figure).collect()
 }
 
 fn contenders(url: &str) -> impl Iterator<Item = Contender> {
-    let socket = url.rsplit('=').next().expect("the socket's path");
-    contenders::all(url).into_iter().chain(nonblocking::all(socket))
+    let [bare, ours, ..] = contenders::all(url);
+    let [ours_async, bare_async, ..] = nonblocking::all(socket(url));
+    [bare, ours, bare_async, ours_async].into_iter()
 }
 
 fn of_a_section(title: &str, database_url: &str) -> Instructions {

@@ -1,11 +1,10 @@
 //! Ways to have a section, ours and others', measured side by side. `benches/run` starts it and puts into the docs what it
 //! prints.
 //!
-//! `peers CASE` prints a line of JSON for each figure; `TEST_SERVER` names the server, as for the tests. `peers quiet` says
-//! whether others leave the machine alone. `peers repeat CONTENDER COUNT` is the client that the case `instructions` puts under
-//! valgrind, `peers share URL` one of the two of the case `processes`.
+//! `peers CASE` prints the figures as a line of JSON; `TEST_SERVER` names the server, as for the tests. `peers repeat CONTENDER
+//! COUNT` is the client that the case `instructions` runs under valgrind, `peers share URL` a client of the case `processes`.
 
-use std::{env, process::ExitCode, thread, time::Duration};
+use std::env;
 
 use figure::Figure;
 
@@ -33,61 +32,40 @@ mod section;
 mod several;
 mod slow_network;
 mod threads;
+mod transaction;
 
 /// Each is run in a process of its own, so that one may be pinned and another not.
-const CASES: [Case; 10] = [
-    ("section", section::measure),
+const CASES: [Case; 11] = [
+    ("blocking", section::blocking),
+    ("async", section::nonblocking),
     ("instructions", instructions::measure),
     ("round-trips", round_trips::measure),
     ("several", several::measure),
     ("threads", threads::measure),
-    ("network", threads::measure_on_a_slow_network),
+    ("transaction", transaction::measure),
     ("processes", processes::measure),
     ("permits", permits::measure),
     ("quorum", quorum::measure),
     ("scale", scale::measure),
 ];
 
-/// Those whose figures are the same on a busy machine.
-const COUNTED: [&str; 2] = ["instructions", "round-trips"];
-
 type Case = (&'static str, fn() -> Vec<Figure>);
 
-fn main() -> ExitCode {
+fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        ["quiet"] => return quiet(),
         ["repeat", title, count] => instructions::repeat(title, count.parse().expect("a number of sections")),
         ["share", url] => processes::share(url),
         [wanted] => run(wanted),
         _ => panic!("which case? {:?}", CASES.map(|(name, _)| name)),
     }
-    ExitCode::SUCCESS
 }
 
 fn run(wanted: &str) {
     let case = CASES.iter().find(|(name, _)| *name == wanted);
-    let (name, measure) = case.unwrap_or_else(|| panic!("no case {wanted}: {:?}", CASES.map(|(name, _)| name)));
+    let (_, measure) = case.unwrap_or_else(|| panic!("no case {wanted}: {:?}", CASES.map(|(name, _)| name)));
     let watch = cpu::Watch::start();
-    for figure in measure() {
-        println!("{}", serde_json::to_string(&figure).expect("a line of JSON"));
-    }
-    if !COUNTED.contains(name) {
-        println!("{}", serde_json::to_string(&watch.others()).expect("a line of JSON"));
-    }
-}
-
-/// Whether it is worth while to begin.
-fn quiet() -> ExitCode {
-    let watch = cpu::Watch::start();
-    thread::sleep(Duration::from_secs(3));
-    let cpu::Others { others, limit } = watch.others();
-    if others <= limit {
-        return ExitCode::SUCCESS;
-    }
-    eprintln!(
-        "This machine is too busy to be believed: others use {others:.2} CPUs, and may use {limit}. Try again later."
-    );
-    ExitCode::FAILURE
+    let figures = measure();
+    println!("{}", serde_json::json!({ "figures": figures, "others": watch.others() }));
 }

@@ -3,10 +3,8 @@
 use std::time::{Duration, Instant};
 
 use diesel::{
-    IntoSql, QueryableByName,
-    expression_methods::ExpressionMethods,
-    select, sql_query,
-    sql_types::{BigInt, Integer, Nullable, Text},
+    QueryableByName, select, sql_query,
+    sql_types::{Integer, Nullable, Text},
 };
 use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
 use diesel_named_lock::{NamedLockError, nonblocking::NamedLockExt};
@@ -20,21 +18,21 @@ use crate::contenders::{
 const NAME: &str = "bench:nonblocking";
 const TIMEOUT: i32 = 10;
 
-pub fn all(socket: &str) -> [Contender; 4] {
-    [with_named_lock(socket), typed(socket), numbered(socket), by_hand(socket)]
+pub fn all(socket: &str) -> [Contender; 3] {
+    [with_named_lock(socket), typed(socket), by_hand(socket)]
 }
 
 fn contender(
     title: &'static str,
     socket: &str,
-    section: impl AsyncFn(&mut AsyncMysqlConnection, i32) + 'static,
+    section: impl AsyncFn(&mut AsyncMysqlConnection) + 'static,
 ) -> Contender {
     let (runtime, mut conn) = connect(socket);
     let sections = move |count| {
         runtime.block_on(async {
             let start = Instant::now();
-            for number in (0..).take(count as usize) {
-                section(&mut conn, number).await;
+            for _ in 0..count {
+                section(&mut conn).await;
             }
             start.elapsed()
         })
@@ -50,27 +48,16 @@ fn connect(socket: &str) -> (Runtime, AsyncMysqlConnection) {
 }
 
 fn with_named_lock(socket: &str) -> Contender {
-    contender("async: conn.with_named_lock", socket, async |conn, _| {
+    contender("async: with_named_lock", socket, async |conn| {
         let timeout = Duration::from_secs(10);
         conn.with_named_lock(NAME, timeout, async |_| Ok::<_, NamedLockError>(())).await.expect("a section");
     })
 }
 
 fn typed(socket: &str) -> Contender {
-    contender("async: Diesel's typed queries", socket, async |conn, _| {
+    contender("async: Diesel's typed queries, bare", socket, async |conn| {
         assert_eq!(select(get_lock(NAME, TIMEOUT)).get_result(conn).await, Ok(Some(1)));
         assert_eq!(select(release_lock(NAME)).get_result(conn).await, Ok(Some(1)));
-    })
-}
-
-/// What it costs that each question has a number, which its answer repeats.
-fn numbered(socket: &str) -> Contender {
-    contender("async: the same, numbered", socket, async |conn, number| {
-        let numbered = || number.into_sql::<Integer>().cast::<BigInt>();
-        let acquired = select((numbered(), get_lock(NAME, TIMEOUT))).get_result(conn).await;
-        assert_eq!(acquired, Ok((i64::from(number), Some(1))));
-        let released = select((numbered(), release_lock(NAME))).get_result(conn).await;
-        assert_eq!(released, Ok((i64::from(number), Some(1))));
     })
 }
 
@@ -81,7 +68,7 @@ struct Answer {
 }
 
 fn by_hand(socket: &str) -> Contender {
-    contender("async: sql_query by hand", socket, async |conn, _| {
+    contender("async: sql_query by hand", socket, async |conn| {
         let acquire = sql_query("SELECT GET_LOCK(?, ?) AS answer").bind::<Text, _>(NAME).bind::<Integer, _>(TIMEOUT);
         assert_eq!(acquire.get_result::<Answer>(conn).await.expect("an answer").answer, Some(1));
         let release = sql_query("SELECT RELEASE_LOCK(?) AS answer").bind::<Text, _>(NAME);

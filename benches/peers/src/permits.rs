@@ -1,6 +1,7 @@
 //! Many sessions and few permits, beside what people build with tables: unpinned.
 
 use std::{
+    ops::Range,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -16,12 +17,12 @@ use diesel_named_lock::{
 };
 use test_server::{Product, Server};
 
-use crate::{cpu::micros_of, figure::Figure};
+use crate::figure::Figure;
 
 const SESSIONS: usize = 100;
 const PERMITS: u32 = 3;
 const WORK: Duration = Duration::from_millis(5);
-const TIME: Duration = Duration::from_secs(10);
+const TIME: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks of those that are not told.
 const POLL: Duration = Duration::from_millis(2);
@@ -31,45 +32,24 @@ type Section = fn(&mut MysqlConnection);
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     prepare(&server);
-    let permits = [
-        ("`Permits`", permit as Section),
-        ("a counter in a table, `FOR UPDATE`", counted),
-        ("rows of a table, `SKIP LOCKED`", row),
-    ];
-    let figures = permits.map(|(title, section)| {
-        let run = Run::of(&server, &[section; SESSIONS]);
-        let waits = run.waits(0..SESSIONS);
-        let turns = run.turns(0..SESSIONS);
-        Figure::new(
-            "100 sessions, 3 permits, 5 ms of work (ideal: 600 /s)",
-            &server,
-            title,
-            run.a_second(0..SESSIONS),
-            "/s",
-        )
-        .parts([
-            ("median wait, ms", millis(&waits, 0.5)),
-            ("99 % within, ms", millis(&waits, 0.99)),
-            ("fewest turns of a session", turns[0] as f64),
-            ("most", turns[SESSIONS - 1] as f64),
-            ("server, % of a CPU", run.cpu * 100.0),
-        ])
+    let permits =
+        [("`Permits`", permit as Section), ("a counter, `FOR UPDATE`", counted), ("rows, `SKIP LOCKED`", row)];
+    let runs = |sections: &[Section]| [(); 3].map(|()| Run::of(&server, sections));
+    let rows = |table, title: &str, runs: &[Run; 3], sessions: Range<usize>| {
+        let throughput = runs.each_ref().map(|run| run.a_second(sessions.clone()));
+        let wait = runs.each_ref().map(|run| run.p99_millis(sessions.clone()));
+        [
+            Figure::new(table, &server, title, &throughput, "/s"),
+            Figure::new(table, &server, format!("{title}: p99 wait"), &wait, "ms"),
+        ]
+    };
+    let permits = permits.map(|(title, section)| {
+        rows("100 sessions, 3 permits, 5 ms of work", title, &runs(&[section; SESSIONS]), 0..SESSIONS)
     });
-    let sections: Vec<Section> =
-        (0..18).map(|number| if number < 16 { shared as Section } else { exclusive }).collect();
-    let run = Run::of(&server, &sections);
-    let kinds = [("shared, 16 sessions", 0..16), ("exclusive, 2 sessions", 16..18)].map(|(title, sessions)| {
-        let (waits, turns) = (run.waits(sessions.clone()), run.turns(sessions.clone()));
-        let case = "`SharedLock`: 16 shared and 2 exclusive sessions, 5 ms of work";
-        Figure::new(case, &server, title, run.a_second(sessions), "/s").parts([
-            ("median wait, ms", millis(&waits, 0.5)),
-            ("99 % within, ms", millis(&waits, 0.99)),
-            ("fewest turns of a session", turns[0] as f64),
-            ("most", turns[turns.len() - 1] as f64),
-            ("server, % of a CPU", run.cpu * 100.0),
-        ])
-    });
-    figures.into_iter().chain(kinds).collect()
+    let mixed = runs(&[&[shared as Section; 16][..], &[exclusive as Section; 2]].concat());
+    let kinds = [("16 readers", 0..16), ("2 writers", 16..18)]
+        .map(|(title, sessions)| rows("`SharedLock`, 5 ms of work", title, &mixed, sessions));
+    permits.into_iter().chain(kinds).flatten().collect()
 }
 
 fn prepare(server: &Server) {
@@ -155,17 +135,14 @@ struct Run {
     /// The waits of each session.
     waits: Vec<Vec<Duration>>,
     took: Duration,
-    /// Of the server, in processors.
-    cpu: f64,
 }
 
 impl Run {
     fn of(server: &Server, sections: &[Section]) -> Self {
         let is_over = AtomicBool::new(false);
-        let pid = server.pid().expect("a private server");
         let mut conns: Vec<_> =
             sections.iter().map(|_| MysqlConnection::establish(server.url()).expect("a connection")).collect();
-        let (before, start) = (micros_of(pid), Instant::now());
+        let start = Instant::now();
         let session = |section: Section, conn: &mut MysqlConnection| {
             let mut waits = Vec::new();
             while !is_over.load(Ordering::Relaxed) {
@@ -186,29 +163,16 @@ impl Run {
             is_over.store(true, Ordering::Relaxed);
             threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
         });
-        let took = start.elapsed();
-        Self { waits, took, cpu: (micros_of(pid) - before) / 1e6 / took.as_secs_f64() }
+        Self { waits, took: start.elapsed() }
     }
 
-    fn a_second(&self, sessions: std::ops::Range<usize>) -> f64 {
-        self.turns(sessions).iter().sum::<usize>() as f64 / self.took.as_secs_f64()
+    fn a_second(&self, sessions: Range<usize>) -> f64 {
+        self.waits[sessions].iter().map(Vec::len).sum::<usize>() as f64 / self.took.as_secs_f64()
     }
 
-    /// The fewest come first.
-    fn turns(&self, sessions: std::ops::Range<usize>) -> Vec<usize> {
-        let mut turns: Vec<_> = self.waits[sessions].iter().map(Vec::len).collect();
-        turns.sort_unstable();
-        turns
-    }
-
-    /// The shortest come first.
-    fn waits(&self, sessions: std::ops::Range<usize>) -> Vec<Duration> {
-        let mut waits: Vec<_> = self.waits[sessions].concat();
+    fn p99_millis(&self, sessions: Range<usize>) -> f64 {
+        let mut waits = self.waits[sessions].concat();
         waits.sort_unstable();
-        waits
+        waits[(waits.len() - 1) * 99 / 100].as_secs_f64() * 1e3
     }
-}
-
-fn millis(sorted: &[Duration], part: f64) -> f64 {
-    sorted[((sorted.len() - 1) as f64 * part) as usize].as_secs_f64() * 1e3
 }

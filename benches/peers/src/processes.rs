@@ -13,29 +13,32 @@ use diesel_named_lock::pool::NamedLockPool;
 use test_server::{Product, Server};
 
 use crate::{
-    figure::{Aim, Figure},
+    figure::Figure,
     threads::{pool, work},
 };
 
 const NAME: &str = "bench:processes";
 const PATIENCE: Duration = Duration::from_secs(60);
 const THREADS: usize = 8;
-const TIME: Duration = Duration::from_secs(5);
+const TIME: Duration = Duration::from_secs(1);
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
-    let mut processes: Vec<_> = (0..2).map(|_| Process::start(server.url())).collect();
+    let rounds = [(); 5].map(|()| round(&server));
+    let table = "Fairness of `NamedLockPool`: two processes of 8 threads";
+    vec![
+        Figure::new(table, &server, "smaller share of the sections", &rounds.map(|(share, _)| share), "%"),
+        Figure::new(table, &server, "longest wait", &rounds.map(|(_, wait)| wait), "ms"),
+    ]
+}
+
+/// Returns the smaller share in percent, and the longest wait in milliseconds.
+fn round(server: &Server) -> (f64, f64) {
+    let mut processes = [(); 2].map(|()| Process::start(server.url()));
     processes.iter_mut().for_each(|process| assert_eq!(process.line(), "ready"));
     processes.iter_mut().for_each(|process| process.go.write_all(b"go\n").expect("a process that listens"));
-    let served: Vec<(f64, f64)> = processes.iter_mut().map(Process::served).collect();
-    let sections: f64 = served.iter().map(|(sections, _)| sections).sum();
-    let figure = |(number, (sections_of_one, longest_wait)): (usize, &(f64, f64))| {
-        let title = format!("process {}: the longest wait of a thread, and its share of the sections", number + 1);
-        Figure::new("Two processes of 8 threads each, one lock", &server, title, *longest_wait, "ms")
-            .ratio("share", sections_of_one / sections)
-            .aim(Aim::RatioAtLeast(0.4))
-    };
-    served.iter().enumerate().map(figure).collect()
+    let [(first, first_wait), (second, second_wait)] = processes.each_mut().map(Process::served);
+    (100.0 * first.min(second) / (first + second), first_wait.max(second_wait))
 }
 
 struct Process {

@@ -1,8 +1,6 @@
 //! A section over a quorum of three servers, beside one over a single server, on a connection that is checked out for it: on the loopback, and
 //! on a network with a millisecond for a round trip.
 
-use std::time::{Duration, Instant};
-
 use diesel::{
     MysqlConnection,
     r2d2::{ConnectionManager, Pool},
@@ -15,13 +13,9 @@ use test_server::{Product, Server};
 
 use crate::{
     contenders::Contender,
-    figure::Figure,
-    rounds::{interleaved, median},
+    figure::{Figure, time},
     slow_network::in_front_of,
 };
-
-const ROUND_TRIP: Duration = Duration::from_millis(1);
-const CASE: &str = "Uncontended section over three servers";
 
 static LOCK: NamedLock = NamedLock::from_static("bench:quorum");
 
@@ -30,18 +24,12 @@ type Manager = ConnectionManager<MysqlConnection>;
 pub fn measure() -> Vec<Figure> {
     let servers = [(); 3].map(|()| Server::start(Product::wanted()).expect("a private server"));
     let near = servers.each_ref().map(|server| server.url().to_owned());
-    let far = servers.each_ref().map(|server| in_front_of(server, ROUND_TRIP));
-    let of = |urls: &[String; 3]| [one_server(&urls[0]), quorum(urls)];
-    let mut contenders: Vec<Contender> = of(&near).into_iter().chain(of(&far)).collect();
-    let rounds = interleaved(&mut contenders);
-    let networks = ["loopback", "1 ms a round trip"];
-    let figure = |index: usize| {
-        let micros = median(rounds.iter().map(|round| round[index]));
-        let title = format!("{}, {}", networks[index / 2], contenders[index].title);
-        let ratio = median(rounds.iter().map(|round| round[index] / round[index & !1]));
-        Figure::new(CASE, &servers[0], title, micros, "µs").ratio("its time : one server", ratio)
-    };
-    (0..contenders.len()).map(figure).collect()
+    let far = servers.each_ref().map(in_front_of);
+    let tables = [("Quorum, Unix sockets", near), ("Quorum, 1 ms a round trip", far)];
+    tables
+        .iter()
+        .flat_map(|(table, urls)| time(table, &servers[0], &mut [one_server(&urls[0]), quorum(urls)]))
+        .collect()
 }
 
 fn pool(url: &str) -> Pool<Manager> {
@@ -64,10 +52,5 @@ fn quorum(urls: &[String; 3]) -> Contender {
 }
 
 fn timed(title: &'static str, section: impl Fn() + 'static) -> Contender {
-    let sections = move |sections| {
-        let start = Instant::now();
-        (0..sections).for_each(|_| section());
-        start.elapsed()
-    };
-    Contender { title, batch: 5, sections: Box::new(sections) }
+    Contender { batch: 5, ..Contender::new(title, section) }
 }

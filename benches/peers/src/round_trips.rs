@@ -1,6 +1,6 @@
 //! Round trips, counted by the server: statements executed, and statements prepared, on a connection that is warm.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use diesel::{MysqlConnection, QueryableByName, connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{
@@ -11,14 +11,11 @@ use diesel_named_lock::{
 use test_server::{Product, Server};
 
 use crate::{
-    figure::{Aim, Figure},
-    several::{COUNTS, all_of, names, one_by_one, together},
+    figure::Figure,
+    several::{all_of, together},
+    transaction,
 };
 
-const TABLES: [&str; 2] = [
-    include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql"),
-    include_str!("../../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql"),
-];
 const NAME: &str = "bench:round-trips";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -26,28 +23,37 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     let mut conn = MysqlConnection::establish(server.url()).expect("a connection");
-    TABLES.iter().for_each(|table| conn.batch_execute(table).expect("a table"));
+    create_tables(&mut conn);
     run_often(&mut conn);
 
     let mut figures = Vec::new();
-    let mut count = |title: &str, aim: Option<f64>, work: &dyn Fn(&mut MysqlConnection)| {
+    let mut count = |title: &str, work: &dyn Fn(&mut MysqlConnection)| {
         let value = counted(&mut conn, work);
-        let figure = Figure::new("Round trips", &server, title, value, "");
-        figures.push(figure.aim(aim.map(Aim::ValueAtMost)));
+        figures.push(Figure::new("Round trips, blocking", &server, title, &[value], ""));
     };
-    count("a section", Some(2.0), &section);
-    count("a section that draws a fencing token", Some(4.0), &fenced);
+    count("a section", &section);
+    for (title, run) in transaction::WAYS {
+        count(title, &|conn| run(conn, |_| Ok(())).expect("a transaction"));
+    }
+    count("a section that draws a fencing token", &fenced);
     run_job(&mut MysqlConnection::establish(server.url()).expect("a connection"), "warm");
     // It ran before: the very first run takes three more.
-    count("a job with a ledger that runs", Some(7.0), &|conn| run_often(conn));
-    count("the same when it is not due", Some(3.0), &|conn| assert!(!run_job(conn, "warm")));
-    count("its status", Some(1.0), &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
-    for number in COUNTS {
-        let (lock, names) = (all_of(number), names(number));
-        count(&format!("`all_of`, names: {number}"), None, &|conn| together(conn, &lock));
-        count(&format!("one by one, names: {number}"), None, &|conn| one_by_one(conn, &names));
+    count("a job with a ledger that runs", &|conn| run_often(conn));
+    count("the same when it is not due", &|conn| assert!(!run_job(conn, "warm")));
+    count("its status", &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
+    for number in [10, 100] {
+        count(&format!("`all_of`, {number} names"), &|conn| together(conn, &all_of(number)));
     }
     figures
+}
+
+fn create_tables(conn: &mut MysqlConnection) {
+    let folders = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../migrations")).expect("the migrations");
+    let mut files: Vec<_> = folders.map(|folder| folder.expect("a migration").path().join("up.sql")).collect();
+    files.sort();
+    for file in files {
+        conn.batch_execute(&fs::read_to_string(file).expect("its SQL")).expect("a table");
+    }
 }
 
 fn section(conn: &mut MysqlConnection) {

@@ -9,11 +9,13 @@ use std::{
 
 use test_server::Server;
 
+const ROUND_TRIP: Duration = Duration::from_millis(1);
+
 /// How late the kernel wakes a thread that sleeps (`prctl(2)`, `PR_SET_TIMERSLACK`), and some more until it runs.
 const LATE: Duration = Duration::from_micros(60);
 
 /// The server's URL behind such a network, which lasts as long as this process.
-pub fn in_front_of(server: &Server, round_trip: Duration) -> String {
+pub fn in_front_of(server: &Server) -> String {
     let upstream = server.tcp_url().split(['@', '/']).nth(3).expect("an address in the server's URL");
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
     let url = server.tcp_url().replace(upstream, &listener.local_addr().expect("an address").to_string());
@@ -26,7 +28,7 @@ pub fn in_front_of(server: &Server, round_trip: Duration) -> String {
             }
             let clone = |stream: &TcpStream| stream.try_clone().expect("a second handle");
             for (from, to) in [(clone(&client), clone(&server)), (server, client)] {
-                thread::spawn(move || carry(from, to, round_trip / 2 - LATE));
+                thread::spawn(move || carry(from, to, ROUND_TRIP / 2 - LATE));
             }
         }
     });

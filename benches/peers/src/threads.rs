@@ -7,7 +7,7 @@ use std::{
 };
 
 use diesel::{
-    Connection, IntoSql, MysqlConnection, RunQueryDsl,
+    IntoSql, MysqlConnection, RunQueryDsl,
     r2d2::{ConnectionManager, Pool, PooledConnection},
     select,
     sql_types::Integer,
@@ -17,8 +17,7 @@ use test_server::{Product, Server};
 
 use crate::{
     cpu::micros_of,
-    figure::{Aim, Figure},
-    rounds::median,
+    figure::{Figure, compare},
     slow_network,
 };
 
@@ -27,83 +26,37 @@ pub type Manager = ConnectionManager<MysqlConnection>;
 const NAME: &str = "bench:threads";
 pub const PATIENCE: Duration = Duration::from_secs(60);
 const THREADS: u32 = 16;
-const ROUNDS: usize = 15;
-const ROUND: Duration = Duration::from_millis(250);
+pub const ROUNDS: usize = 15;
+pub const ROUND: Duration = Duration::from_millis(250);
 
 /// The ways, in the order of their figures.
-const WAYS: [&str; 3] = [
-    "`with_named_lock` on a connection that each thread checks out",
-    "`NamedLockPool`",
-    "`NamedLockPool` with `group_confirmation`",
-];
+const WAYS: [&str; 3] =
+    ["a pooled connection per thread", "`NamedLockPool`", "`NamedLockPool` with `group_confirmation`"];
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
-    let rounds = side_by_side(&server, server.url(), 16);
-    let throughput = of_throughput("16 threads, one lock, pool of 16", &server, &rounds, [None; 3]);
-
-    let limit = Aim::ValueAtMost(if server.product().is_mariadb() { 40.0 } else { 50.0 });
-    let cpu = (0..).zip(WAYS).map(|(way, title)| {
-        let cpu = median(rounds.iter().map(|round| round[way].micros));
-        let ratios = rounds.iter().map(|round| round[way].micros / round[0].micros);
-        Figure::new("The same: CPU of client and server for a section", &server, title, cpu, "µs")
-            .ratio("of the first", median(ratios))
-            .aim((way > 0).then_some(limit))
-    });
-
-    let few = side_by_side(&server, server.url(), 4);
-    let few = of_throughput("16 threads, one lock, pool of 4", &server, &few, [None; 3]);
-    throughput.chain(cpu).chain(few).collect()
+    let tables = [
+        ("16 threads, one lock, one `SELECT`", server.url().to_owned()),
+        ("The same, 1 ms a round trip", slow_network::in_front_of(&server)),
+    ];
+    let rows = || WAYS.into_iter().zip(0..);
+    tables.iter().flat_map(|(table, url)| compare(table, &server, rows(), &side_by_side(&server, url), "/s")).collect()
 }
 
-pub fn measure_on_a_slow_network() -> Vec<Figure> {
-    let server = Server::start(Product::wanted()).expect("a private server");
-    let url = slow_network::in_front_of(&server, Duration::from_micros(500));
-    let case = "16 threads, one lock, pool of 16, half a millisecond of network";
-    let trip = Figure::new(case, &server, "(a round trip takes)", round_trip(&url), "µs");
-    let rounds = side_by_side(&server, &url, 16);
-    let aim = Some(Aim::RatioAtLeast(1.5));
-    of_throughput(case, &server, &rounds, [None, aim, aim]).chain([trip]).collect()
-}
-
-fn round_trip(url: &str) -> f64 {
-    let mut conn = MysqlConnection::establish(url).expect("a connection");
-    let mut ask = || {
-        let start = Instant::now();
-        assert_eq!(select(1.into_sql::<Integer>()).get_result(&mut conn), Ok(1));
-        start.elapsed().as_secs_f64() * 1e6
-    };
-    ask();
-    median((0..500).map(|_| ask()))
-}
-
-fn of_throughput<'a>(
-    case: &'static str,
-    server: &'a Server,
-    rounds: &'a [[Turns; 3]],
-    aims: [Option<Aim>; 3],
-) -> impl Iterator<Item = Figure> + use<'a> {
-    (0..).zip(WAYS).map(move |(way, title)| {
-        let rate = median(rounds.iter().map(|round| round[way].a_second));
-        let ratios = rounds.iter().map(|round| round[way].a_second / round[0].a_second);
-        Figure::new(case, server, title, rate, "/s").ratio("of the first", median(ratios)).aim(aims[way])
-    })
-}
-
-fn side_by_side(server: &Server, url: &str, size: u32) -> Vec<[Turns; 3]> {
-    let plain_pool = pool(url, size);
-    let locks = NamedLockPool::new(pool(url, size));
-    let grouped = NamedLockPool::builder(pool(url, size)).group_confirmation().build();
+fn side_by_side(server: &Server, url: &str) -> Vec<Vec<f64>> {
+    let plain_pool = pool(url, THREADS);
+    let locks = NamedLockPool::new(pool(url, THREADS));
+    let grouped = NamedLockPool::builder(pool(url, THREADS)).group_confirmation().build();
     let plain = || plain_pool.get().expect("a connection").with_named_lock(NAME, PATIENCE, work).expect("a section");
     let pooled = || locks.with_named_lock(NAME, PATIENCE, work).expect("a section");
     let faster = || grouped.with_named_lock(NAME, PATIENCE, work).expect("a section");
     assert_one_connection_for_all(&locks, server);
 
     let round = |_| {
-        [
-            turns(THREADS, ROUND, server, plain),
-            turns(THREADS, ROUND, server, pooled),
-            turns(THREADS, ROUND, server, faster),
+        vec![
+            turns(THREADS, ROUND, server, plain).a_second,
+            turns(THREADS, ROUND, server, pooled).a_second,
+            turns(THREADS, ROUND, server, faster).a_second,
         ]
     };
     (0..ROUNDS).map(round).collect()

@@ -4,11 +4,12 @@ use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt, operator::named_locks};
 use test_server::{Product, Server};
 
+use super::{ROUNDS, TABLE};
 use crate::{cpu::micros_of, figure::Figure, threads::PATIENCE};
 
-const SIZES: [u32; 4] = [50, 500, 5000, 10_000];
+const SIZES: [u32; 2] = [50, 10_000];
 const OF_A_SESSION: usize = 50;
-const SECTIONS: u32 = 20_000;
+const SECTIONS: u32 = 10_000;
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
@@ -24,31 +25,19 @@ pub fn measure() -> Vec<Figure> {
         work();
         used() - before
     };
-    let measured = SIZES.map(|size| {
+    let figures = SIZES.map(|size| {
         hold(&server, &mut holders, size);
-        let sections = used(&mut || (0..SECTIONS).for_each(|number| section(&mut conn, number)));
-        let lists = 50_000 / size;
-        let listing = used(&mut || (0..lists).for_each(|_| list(&mut conn, size)));
-        (size, sections / f64::from(SECTIONS), listing / 1000.0 / f64::from(lists))
+        let sections = [(); ROUNDS]
+            .map(|()| used(&mut || (0..SECTIONS).for_each(|number| section(&mut conn, number))) / f64::from(SECTIONS));
+        let lists = 30_000 / size;
+        let listings = [(); ROUNDS]
+            .map(|()| used(&mut || (0..lists).for_each(|_| list(&mut conn, size))) / 1000.0 / f64::from(lists));
+        [
+            Figure::new(TABLE, &server, format!("section, {size} locks held"), &sections, "µs"),
+            Figure::new(TABLE, &server, format!("`named_locks`, {size} locks held"), &listings, "ms"),
+        ]
     });
-    let (_, section, listing) = measured[0];
-    let sections = measured.map(|(size, micros, _)| {
-        Figure::new(
-            "Names in use at the server: CPU of one more section",
-            &server,
-            format!("{size} names"),
-            micros,
-            "µs",
-        )
-        .ratio("of the first", micros / section)
-        .size(size)
-    });
-    let listings = measured.map(|(size, _, millis)| {
-        Figure::new("Names in use at the server: CPU of `named_locks`", &server, format!("{size} names"), millis, "ms")
-            .ratio("of the first", millis / listing)
-            .size(size)
-    });
-    sections.into_iter().chain(listings).collect()
+    figures.into_iter().flatten().collect()
 }
 
 /// Until so many are held, by sessions of fifty each.

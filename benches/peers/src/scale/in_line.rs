@@ -5,24 +5,22 @@ use std::time::Duration;
 use diesel_named_lock::pool::NamedLockPool;
 use test_server::{Product, Server};
 
+use super::{ROUNDS, TABLE};
 use crate::{
     figure::Figure,
-    threads::{PATIENCE, Turns, pool, turns, work},
+    threads::{PATIENCE, pool, turns, work},
 };
 
-const SIZES: [u32; 4] = [16, 64, 256, 1000];
+const SIZES: [u32; 2] = [16, 1000];
 const TIME: Duration = Duration::from_secs(2);
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     let locks = NamedLockPool::new(pool(server.url(), 16));
     let section = || locks.with_named_lock("bench:in-line", PATIENCE, work).expect("a section");
-    let measured = SIZES.map(|size| (size, turns(size, TIME, &server, section)));
-    let few = measured[0].1.a_second;
-    let figure = |(size, Turns { a_second, micros }): (u32, Turns)| {
-        Figure::new("Threads of a process in line: CPU of a section", &server, format!("{size} threads"), micros, "µs")
-            .ratio("its throughput : that of the first", a_second / few)
-            .size(size)
+    let figure = |size| {
+        let rounds = [(); ROUNDS].map(|()| turns(size, TIME, &server, section).micros);
+        Figure::new(TABLE, &server, format!("section, {size} threads queued"), &rounds, "µs")
     };
-    measured.map(figure).into()
+    SIZES.map(figure).into()
 }

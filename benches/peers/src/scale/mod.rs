@@ -7,6 +7,9 @@ mod sessions;
 
 use crate::figure::Figure;
 
+const TABLE: &str = "CPU time per call at scale";
+const ROUNDS: usize = 3;
+
 pub fn measure() -> Vec<Figure> {
     [in_line::measure(), sessions::measure(), held::measure()].into_iter().flatten().collect()
 }

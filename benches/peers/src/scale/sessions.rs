@@ -11,32 +11,24 @@ use diesel_named_lock::{NamedLockError, NamedLockExt, nonblocking};
 use test_server::{Product, Server};
 use tokio::{runtime, task::JoinSet};
 
+use super::{ROUNDS, TABLE};
 use crate::{cpu::micros_of, figure::Figure};
 
-const SIZES: [u32; 4] = [10, 100, 500, 2000];
+const SIZES: [u32; 2] = [10, 2000];
 const NAME: &str = "bench:sessions";
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Of all sessions together.
 const TURNS: u32 = 4000;
 
 pub fn measure() -> Vec<Figure> {
-    let many = ["--max-connections=2100", "--open-files-limit=8192"].map(String::from);
+    let many = ["--max-connections=4100", "--open-files-limit=8192"].map(String::from);
     let server = Server::start_with(Product::wanted(), &many)
         .expect("a private server; 2,000 connections need as many open files: `ulimit -n 8192`");
-    let measured = SIZES.map(|size| (size, micros_of_a_turn(&server, size)));
-    let few = measured[0].1;
-    let figure = |(size, micros): (u32, f64)| {
-        Figure::new(
-            "Sessions in line at the server: its CPU of a section",
-            &server,
-            format!("{size} sessions"),
-            micros,
-            "µs",
-        )
-        .ratio("of the first", micros / few)
-        .size(size)
+    let figure = |size| {
+        let rounds = [(); ROUNDS].map(|()| micros_of_a_turn(&server, size));
+        Figure::new(TABLE, &server, format!("section, {size} sessions waiting (server only)"), &rounds, "µs")
     };
-    measured.map(figure).into()
+    SIZES.map(figure).into()
 }
 
 /// All wait before the first has its turn. Each asks again when it had one, until all have had the same number.
