@@ -1,7 +1,6 @@
 //! Leader election on blocking connections.
 
 use std::{
-    error::Error,
     fmt,
     panic::resume_unwind,
     sync::{
@@ -12,46 +11,37 @@ use std::{
     time::{Duration, Instant},
 };
 
-use log::{debug, warn};
-
 use super::{
     error::CampaignError,
-    protocol::{PrimaryCheck, STEP_TIMEOUT, lost_before_leading, unanswered},
+    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, unanswered},
     step_down::{Requests, StepDown, warn_of_late},
 };
 #[cfg(feature = "fence")]
-use crate::fence::{self, FencingToken, error::FenceError};
+use crate::fence::FencingToken;
 use crate::{
     driver::{
         ANSWER_LIMIT,
         blocking::{Blocking, ready},
         status::AnyConnection,
     },
-    error::{NamedLockError, guard::KeepAliveError},
+    error::{
+        NamedLockError,
+        guard::{GuardError, KeepAliveError},
+    },
     lock::{
         NamedLock,
         blocking::{guard::NamedLockGuard, keep_alive::WatchedGuard},
     },
     name::LockName,
-    section::{ask::describe_holder, log_line::TARGET, outcome::Section},
-    session::{ConnectionId, IdleLimit, SessionInfo},
-    time::Backoff,
+    section::{ask::describe_holder, hold::Hold, outcome::Section},
+    session::{ConnectionId, SessionInfo},
 };
-
-type BoxError = Box<dyn Error + Send + Sync>;
-
-#[cfg(feature = "fence")]
-type Elected<C> = (NamedLockGuard<C>, Option<FencingToken>);
 
 /// A candidate for a leadership: the process that holds the named lock leads.
 ///
 /// One candidate for each process is enough. It holds nothing until [`campaign`](Self::campaign) or [`lead`](Self::lead) is called.
 pub struct LeaderElection<C> {
-    lock: NamedLock,
-    idle_limit: Duration,
-    longest_pause: Duration,
-    waits_for_old_leader: bool,
-    primary: PrimaryCheck,
+    election: Election,
     connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
 }
 
@@ -76,11 +66,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         connect: impl Fn() -> Result<C, E> + Send + Sync + 'static,
     ) -> Result<Self, NamedLockError> {
         Ok(Self {
-            lock: NamedLock::new(name)?,
-            idle_limit: Duration::from_secs(15),
-            longest_pause: Duration::from_secs(5),
-            waits_for_old_leader: false,
-            primary: PrimaryCheck::default(),
+            election: Election::new(NamedLock::new(name)?),
             connect: Arc::new(move || connect().map_err(Into::into)),
         })
     }
@@ -92,7 +78,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// Defaults to 15 seconds.
     #[must_use]
     pub fn idle_limit(mut self, limit: Duration) -> Self {
-        self.idle_limit = limit;
+        self.election.idle_limit = limit;
         self
     }
 
@@ -102,7 +88,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// Defaults to 5 seconds.
     #[must_use]
     pub fn longest_pause(mut self, pause: Duration) -> Self {
-        self.longest_pause = pause;
+        self.election.longest_pause = pause;
         self
     }
 
@@ -123,14 +109,14 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// ```
     #[must_use]
     pub fn wait_for_old_leader(mut self) -> Self {
-        self.waits_for_old_leader = true;
+        self.election.waits_for_old_leader = true;
         self
     }
 
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
-        &self.lock.names()[0]
+        self.election.name()
     }
 
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once.
@@ -149,22 +135,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// once if it does not go away by itself, such as [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or
     /// [`OpenTransaction`](NamedLockError::OpenTransaction).
     pub fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        // Otherwise, that would wait for a connection.
-        IdleLimit::new(self.idle_limit).map_err(NamedLockError::from)?;
-        let start = Instant::now();
-        let mut backoff = Backoff::new(self.longest_pause);
-        loop {
-            let error = match self.attempt(start, timeout) {
-                Ok(leadership) => return Ok(leadership),
-                Err(error) => error,
-            };
-            let left = timeout.saturating_sub(start.elapsed());
-            if left.is_zero() || !error.is_transient() {
-                return Err(error.after(start.elapsed()));
-            }
-            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
-            thread::sleep(backoff.next().min(left));
-        }
+        ready(self.election.campaign(self, timeout))
     }
 
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
@@ -211,30 +182,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     ///
     /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
     pub fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
-        let mut conn = self.connected()?;
+        let mut conn = (self.connect)().map_err(CampaignError::NoConnection)?;
         Ok(ready(describe_holder::<Blocking, C>(&mut conn, self.name())).map_err(NamedLockError::from)?)
-    }
-
-    fn connected(&self) -> Result<C, CampaignError> {
-        (self.connect)().map_err(CampaignError::NoConnection)
-    }
-
-    fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        let mut conn = self.within(STEP_TIMEOUT, Self::connected)?;
-        loop {
-            let left = timeout.saturating_sub(start.elapsed());
-            // A firewall may forget a connection that waits in silence for longer.
-            let wait = left.min(self.idle_limit);
-            let acquired = self.within(wait + ANSWER_LIMIT, move |this| {
-                ready(this.primary.run::<Blocking, C>(&mut conn))?;
-                Ok(this.lock.clone().timeout(wait).idle_limit(this.idle_limit).acquire(conn))
-            });
-            match acquired? {
-                Ok(guard) => return self.take_over(guard),
-                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
-                Err(failed) => return Err(failed.error.into()),
-            }
-        }
     }
 
     /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after the limit, its
@@ -242,81 +191,59 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     fn within<T: Send + 'static>(
         &self,
         limit: Duration,
-        step: impl FnOnce(&Self) -> Result<T, CampaignError> + Send + 'static,
+        step: impl FnOnce(Election) -> Result<T, CampaignError> + Send + 'static,
     ) -> Result<T, CampaignError> {
-        let this =
-            Self { lock: self.lock.clone(), primary: self.primary.clone(), connect: self.connect.clone(), ..*self };
+        let election = self.election.clone();
         let (sender, receiver) = mpsc::sync_channel(0);
         let thread =
-            thread::Builder::new().name("named-lock-campaign".into()).spawn(move || drop(sender.send(step(&this))));
+            thread::Builder::new().name("named-lock-campaign".into()).spawn(move || drop(sender.send(step(election))));
         let thread = thread.map_err(|error| CampaignError::NoConnection(error.into()))?;
         receiver.recv_timeout(limit).unwrap_or_else(|error| match error {
             RecvTimeoutError::Timeout => Err(unanswered(limit)),
             RecvTimeoutError::Disconnected => resume_unwind(thread.join().expect_err("only a panic sends nothing")),
         })
     }
+}
 
-    fn take_over(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
-        let leadership = self.within(STEP_TIMEOUT, |this| this.begin(guard))?;
-        if self.waits_for_old_leader && leadership.stepped_down(self.idle_limit) {
-            return Err(lost_before_leading(self.name()));
-        }
-        Ok(leadership)
+impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
+    type Driver = Blocking;
+    type Guard = NamedLockGuard<C>;
+    type Watched = WatchedGuard<Self::Guard>;
+    type Leadership = Leadership<C>;
+
+    async fn connect(&self) -> Result<C, CampaignError> {
+        let connect = self.connect.clone();
+        self.within(STEP_TIMEOUT, move |_| connect().map_err(CampaignError::NoConnection))
     }
 
-    fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
-        if ready(self.primary.run::<Blocking, C>(&mut guard))? {
-            guard.held_lock_mut().require_primary();
-        }
-        #[cfg(feature = "fence")]
-        let (guard, term) = self.with_term(guard)?;
-        let connection = guard.connection_id().get();
-        // The server's limit in whole seconds is never less than three times this.
-        let interval = Duration::from_secs(self.idle_limit.as_secs()) / 3;
-        let watched = match guard.keep_alive(interval) {
-            // The server's own `wait_timeout` is shorter than the idle limit.
-            Err(KeepAliveError::InvalidInterval { guard, longest: Some(longest), .. }) => guard.keep_alive(longest / 3),
-            watched => watched,
-        };
-        let watched = watched.map_err(|failed| self.not_kept_alive(failed))?;
-        debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
-        Ok(Leadership::new(
-            watched,
-            #[cfg(feature = "fence")]
-            term,
-        ))
+    async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
+        self.within(wait + ANSWER_LIMIT, move |election| {
+            ready(election.check_primary::<Blocking, C>(&mut conn))?;
+            Ok(election.lock(wait).acquire(conn))
+        })
     }
 
-    fn not_kept_alive(&self, failed: KeepAliveError<NamedLockGuard<C>>) -> NamedLockError {
-        let source = match failed {
-            KeepAliveError::Database { source, .. } => source,
-            KeepAliveError::InvalidInterval { .. } => unreachable!("a third of the session's `wait_timeout`"),
-        };
-        NamedLockError::Broken { name: self.name().clone(), source }
+    async fn take_over(&self, guard: Self::Guard) -> Result<Leadership<C>, CampaignError> {
+        let (watched, term) = self.within(STEP_TIMEOUT, |election| ready(election.begin_term::<Self, C>(guard)))?;
+        Ok(Leadership::new(watched, term))
     }
 
-    /// Without a term if there is no table for it.
-    #[cfg(feature = "fence")]
-    fn with_term(&self, mut guard: NamedLockGuard<C>) -> Result<Elected<C>, CampaignError> {
-        match fence::next_token(&mut *guard, self.name()) {
-            Ok(term) => Ok((guard, Some(term))),
-            Err(error @ FenceError::NoTable { .. }) => {
-                debug!(target: TARGET, "leads without a term: {error}");
-                Ok((guard, None))
-            }
-            Err(error) => Err(CampaignError::NoTerm(error)),
-        }
+    fn hold(guard: &mut Self::Guard) -> &mut Hold {
+        guard.held_lock_mut().hold()
+    }
+
+    async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>> {
+        guard.keep_alive(interval)
+    }
+
+    async fn ends_within(leadership: &Leadership<C>, time: Duration) -> bool {
+        leadership.stepped_down(time)
     }
 }
 
 impl<C> fmt::Debug for LeaderElection<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaderElection")
-            .field("lock", &self.lock)
-            .field("idle_limit", &self.idle_limit)
-            .field("longest_pause", &self.longest_pause)
-            .field("waits_for_old_leader", &self.waits_for_old_leader)
-            .finish_non_exhaustive()
+        self.election.fmt(f)
     }
 }
 
@@ -332,16 +259,11 @@ pub struct Leadership<C: AnyConnection> {
     /// `None` once it is resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
-    elected: Instant,
-    #[cfg(feature = "fence")]
-    term: Option<FencingToken>,
+    term: Term,
 }
 
 impl<C: AnyConnection> Leadership<C> {
-    pub(super) fn new(
-        watched: WatchedGuard<NamedLockGuard<C>>,
-        #[cfg(feature = "fence")] term: Option<FencingToken>,
-    ) -> Self {
+    fn new(watched: WatchedGuard<NamedLockGuard<C>>, term: Term) -> Self {
         let requests = Arc::<Requests>::default();
         let wakes = requests.clone();
         watched.on_loss(move || {
@@ -349,13 +271,7 @@ impl<C: AnyConnection> Leadership<C> {
             drop(wakes.lock());
             wakes.changed.notify_all();
         });
-        Self {
-            watched: Some(watched),
-            requests,
-            elected: Instant::now(),
-            #[cfg(feature = "fence")]
-            term,
-        }
+        Self { watched: Some(watched), requests, term }
     }
 
     /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost. Once `false`, it
@@ -395,13 +311,13 @@ impl<C: AnyConnection> Leadership<C> {
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {
-        self.term
+        self.term.token
     }
 
     /// Returns when this leader was elected.
     #[must_use]
     pub fn elected(&self) -> Instant {
-        self.elected
+        self.term.start
     }
 
     /// Returns how long ago the last answered ping was sent.
@@ -457,7 +373,7 @@ impl<C: AnyConnection> fmt::Debug for Leadership<C> {
         let mut shown = f.debug_struct("Leadership");
         shown.field("watched", &self.watched);
         #[cfg(feature = "fence")]
-        shown.field("term", &self.term);
+        shown.field("term", &self.term.token);
         shown.finish_non_exhaustive()
     }
 }

@@ -1,7 +1,6 @@
 //! Leader election on async connections.
 
 use std::{
-    error::Error,
     fmt,
     future::Future,
     pin::{Pin, pin},
@@ -9,19 +8,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use log::{debug, warn};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     CampaignError, StepDown,
-    protocol::{PrimaryCheck, STEP_TIMEOUT, lost_before_leading, unanswered},
+    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, unanswered},
     step_down::{Requests, warn_of_late},
 };
 #[cfg(feature = "fence")]
-use crate::fence::{FencingToken, error::FenceError, nonblocking};
+use crate::fence::FencingToken;
 use crate::{
     driver::nonblocking::Nonblocking,
-    error::{NamedLockError, guard::KeepAliveError},
+    error::{
+        NamedLockError,
+        guard::{GuardError, KeepAliveError},
+    },
     lock::nonblocking::{
         NamedLock,
         cancel::{AnyOwnedConnection, finished, poison_on_drop},
@@ -30,22 +31,16 @@ use crate::{
         work::AsyncWork,
     },
     name::LockName,
-    section::{ask::describe_holder, log_line::TARGET, outcome::Section},
-    session::{ConnectionId, IdleLimit, SessionInfo},
-    time::Backoff,
+    section::{ask::describe_holder, hold::Hold, outcome::Section},
+    session::{ConnectionId, SessionInfo},
 };
 
-type BoxError = Box<dyn Error + Send + Sync>;
 type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> + Send>> + Send + Sync;
 
 /// A candidate for a leadership: [`LeaderElection`](crate::leadership::LeaderElection) for async
 /// connections.
 pub struct LeaderElection<C> {
-    lock: NamedLock,
-    idle_limit: Duration,
-    longest_pause: Duration,
-    waits_for_old_leader: bool,
-    primary: PrimaryCheck,
+    election: Election,
     connect: Box<Connect<C>>,
 }
 
@@ -67,21 +62,14 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
             let connected = connect();
             Box::pin(async move { connected.await.map_err(Into::into) })
         };
-        Ok(Self {
-            lock: NamedLock::new(name)?,
-            idle_limit: Duration::from_secs(15),
-            longest_pause: Duration::from_secs(5),
-            waits_for_old_leader: false,
-            primary: PrimaryCheck::default(),
-            connect: Box::new(connect),
-        })
+        Ok(Self { election: Election::new(NamedLock::new(name)?.into()), connect: Box::new(connect) })
     }
 
     /// Sets how long a leader that has gone silent keeps other candidates from leading, like
     /// [`LeaderElection::idle_limit`](crate::leadership::LeaderElection::idle_limit). Defaults to 15 seconds.
     #[must_use]
     pub fn idle_limit(mut self, limit: Duration) -> Self {
-        self.idle_limit = limit;
+        self.election.idle_limit = limit;
         self
     }
 
@@ -89,7 +77,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// [`LeaderElection::longest_pause`](crate::leadership::LeaderElection::longest_pause). Defaults to 5 seconds.
     #[must_use]
     pub fn longest_pause(mut self, pause: Duration) -> Self {
-        self.longest_pause = pause;
+        self.election.longest_pause = pause;
         self
     }
 
@@ -97,14 +85,14 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// [`LeaderElection::wait_for_old_leader`](crate::leadership::LeaderElection::wait_for_old_leader). Off by default.
     #[must_use]
     pub fn wait_for_old_leader(mut self) -> Self {
-        self.waits_for_old_leader = true;
+        self.election.waits_for_old_leader = true;
         self
     }
 
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
-        &self.lock.names()[0]
+        self.election.name()
     }
 
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once. The future may be dropped at any
@@ -122,22 +110,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads. Returns an error at
     /// once if it does not go away by itself, such as [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
     pub async fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        // Otherwise, that would wait for a connection.
-        IdleLimit::new(self.idle_limit).map_err(NamedLockError::from)?;
-        let start = Instant::now();
-        let mut backoff = Backoff::new(self.longest_pause);
-        loop {
-            let error = match self.attempt(start, timeout).await {
-                Ok(leadership) => return Ok(leadership),
-                Err(error) => error,
-            };
-            let left = timeout.saturating_sub(start.elapsed());
-            if left.is_zero() || !error.is_transient() {
-                return Err(error.after(start.elapsed()));
-            }
-            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
-            sleep(backoff.next().min(left)).await;
-        }
+        self.election.campaign(self, timeout).await
     }
 
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
@@ -168,104 +141,53 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     ///
     /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
-        let mut conn = self.connected().await?;
+        let mut conn = self.connect().await?;
         let mut conn = poison_on_drop(&mut conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, self.name()).await;
         Ok(finished(conn, holder).map_err(NamedLockError::from)?)
     }
+}
 
-    async fn connected(&self) -> Result<C, CampaignError> {
-        timeout(STEP_TIMEOUT, (self.connect)())
-            .await
-            .map_err(|_| unanswered(STEP_TIMEOUT))?
-            .map_err(CampaignError::NoConnection)
+impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
+    type Driver = Nonblocking;
+    type Guard = NamedLockGuard<C>;
+    type Watched = WatchedGuard<Self::Guard>;
+    type Leadership = Leadership<C>;
+
+    async fn connect(&self) -> Result<C, CampaignError> {
+        let conn = timeout(STEP_TIMEOUT, (self.connect)()).await.map_err(|_| unanswered(STEP_TIMEOUT))?;
+        conn.map_err(CampaignError::NoConnection)
     }
 
-    async fn attempt(&self, start: Instant, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
-        let mut conn = self.connected().await?;
-        loop {
-            let mut checking = poison_on_drop(&mut conn);
-            let checked = self.primary.run::<Nonblocking, C>(&mut checking).await;
-            finished(checking, checked)?;
-            let left = timeout.saturating_sub(start.elapsed());
-            // A firewall may forget a connection that waits in silence for longer.
-            let lock = self.lock.clone().timeout(left.min(self.idle_limit)).idle_limit(self.idle_limit);
-            match lock.acquire(conn).await {
-                Ok(guard) => return self.take_over(guard).await,
-                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
-                Err(failed) => return Err(failed.error.into()),
-            }
-        }
+    async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
+        let mut checking = poison_on_drop(&mut conn);
+        let checked = self.election.check_primary::<Nonblocking, C>(&mut checking).await;
+        finished(checking, checked)?;
+        Ok(NamedLock::from(self.election.lock(wait)).acquire(conn).await)
     }
 
-    async fn take_over(&self, guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
-        let leadership = timeout(STEP_TIMEOUT, self.begin(guard)).await.map_err(|_| unanswered(STEP_TIMEOUT))??;
-        if self.waits_for_old_leader && timeout(self.idle_limit, leadership.stepped_down()).await.is_ok() {
-            return Err(lost_before_leading(self.name()));
-        }
-        Ok(leadership)
+    async fn take_over(&self, guard: Self::Guard) -> Result<Leadership<C>, CampaignError> {
+        let begun = timeout(STEP_TIMEOUT, self.election.begin_term::<Self, C>(guard)).await;
+        let (watched, term) = begun.map_err(|_| unanswered(STEP_TIMEOUT))??;
+        Ok(Leadership { watched: Some(watched), requests: Arc::default(), term })
     }
 
-    async fn begin(&self, mut guard: NamedLockGuard<C>) -> Result<Leadership<C>, CampaignError> {
-        if self.primary.run::<Nonblocking, C>(&mut guard).await? {
-            guard.0.require_primary();
-        }
-        #[cfg(feature = "fence")]
-        let (guard, term) = self.with_term(guard).await?;
-        let connection = guard.connection_id().get();
-        // The server's limit in whole seconds is never less than three times this.
-        let interval = Duration::from_secs(self.idle_limit.as_secs()) / 3;
-        let watched = match guard.keep_alive(interval).await {
-            // The server's own `wait_timeout` is shorter than the idle limit.
-            Err(KeepAliveError::InvalidInterval { guard, longest: Some(longest), .. }) => {
-                guard.keep_alive(longest / 3).await
-            }
-            watched => watched,
-        };
-        let watched = watched.map_err(|failed| self.not_kept_alive(failed))?;
-        debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
-        Ok(Leadership {
-            watched: Some(watched),
-            requests: Arc::default(),
-            elected: Instant::now(),
-            #[cfg(feature = "fence")]
-            term,
-        })
+    fn hold(guard: &mut Self::Guard) -> &mut Hold {
+        guard.0.hold()
     }
 
-    fn not_kept_alive(&self, failed: KeepAliveError<NamedLockGuard<C>>) -> NamedLockError {
-        let source = match failed {
-            KeepAliveError::Database { source, .. } => source,
-            KeepAliveError::InvalidInterval { .. } => unreachable!("a third of the session's `wait_timeout`"),
-        };
-        NamedLockError::Broken { name: self.name().clone(), source }
+    async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>> {
+        guard.keep_alive(interval).await
     }
 
-    /// Without a term if there is no table for it.
-    #[cfg(feature = "fence")]
-    async fn with_term(
-        &self,
-        mut guard: NamedLockGuard<C>,
-    ) -> Result<(NamedLockGuard<C>, Option<FencingToken>), CampaignError> {
-        match nonblocking::next_token(&mut *guard, self.name()).await {
-            Ok(term) => Ok((guard, Some(term))),
-            Err(error @ FenceError::NoTable { .. }) => {
-                debug!(target: TARGET, "leads without a term: {error}");
-                Ok((guard, None))
-            }
-            Err(error) => Err(CampaignError::NoTerm(error)),
-        }
+    async fn ends_within(leadership: &Leadership<C>, time: Duration) -> bool {
+        timeout(time, leadership.stepped_down()).await.is_ok()
     }
 }
 
 impl<C> fmt::Debug for LeaderElection<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaderElection")
-            .field("lock", &self.lock)
-            .field("idle_limit", &self.idle_limit)
-            .field("longest_pause", &self.longest_pause)
-            .field("waits_for_old_leader", &self.waits_for_old_leader)
-            .finish_non_exhaustive()
+        self.election.fmt(f)
     }
 }
 
@@ -278,9 +200,7 @@ pub struct Leadership<C: AnyOwnedConnection> {
     /// `None` once it is resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
-    elected: Instant,
-    #[cfg(feature = "fence")]
-    term: Option<FencingToken>,
+    term: Term,
 }
 
 impl<C: AnyOwnedConnection> Leadership<C> {
@@ -316,19 +236,19 @@ impl<C: AnyOwnedConnection> Leadership<C> {
     }
 
     /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing token, which
-    /// [`fence::check`] refuses once another leader was elected.
+    /// [`fence::check`](crate::nonblocking::fence::check) refuses once another leader was elected.
     ///
     /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {
-        self.term
+        self.term.token
     }
 
     /// Returns when this leader was elected.
     #[must_use]
     pub fn elected(&self) -> Instant {
-        self.elected
+        self.term.start
     }
 
     /// Returns how long ago the last answered ping was sent.

@@ -1,41 +1,205 @@
-//! What blocking and async candidates do to get away from a server that has failed or was demoted.
+//! A campaign, written once for blocking and async candidates.
 
 use std::{
+    fmt,
+    ops::DerefMut,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use diesel::result::Error;
+use log::{debug, warn};
+
 use super::error::CampaignError;
-use crate::{driver::Driver, error::NamedLockError, name::LockName, section::ask::is_primary};
+#[cfg(feature = "fence")]
+use crate::fence::{FenceError, FencingToken, protocol::next_token};
+use crate::{
+    driver::Driver,
+    error::{
+        NamedLockError,
+        guard::{GuardError, KeepAliveError},
+    },
+    lock::NamedLock,
+    name::LockName,
+    section::{ask::is_primary, hold::Hold, log_line::TARGET},
+    session::IdleLimit,
+    time::Backoff,
+};
 
 /// How long connecting may take, and issuing a term. That is longer than a checkout of r2d2 or bb8, whose own error says more.
-pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
 
-pub(crate) fn unanswered(limit: Duration) -> CampaignError {
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+pub(super) fn unanswered(limit: Duration) -> CampaignError {
     CampaignError::NoConnection(format!("the server or the pool did not answer within {limit:.0?}").into())
 }
 
-pub(crate) fn lost_before_leading(name: &LockName) -> CampaignError {
-    let source =
-        diesel::result::Error::QueryBuilderError("the lock was lost during the wait for the old leader".into());
-    NamedLockError::Broken { name: name.clone(), source }.into()
+/// The steps of a campaign that differ: one side limits their time with a thread, the other with a timer.
+pub(super) trait Candidate<C> {
+    type Driver: Driver<C>;
+    type Guard: DerefMut<Target = C>;
+    type Watched;
+    type Leadership;
+
+    async fn connect(&self) -> Result<C, CampaignError>;
+
+    /// Runs [`Election::check_primary`], and then waits for the lock.
+    async fn acquire(&self, conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError>;
+
+    /// Runs [`Election::begin_term`].
+    async fn take_over(&self, guard: Self::Guard) -> Result<Self::Leadership, CampaignError>;
+
+    fn hold(guard: &mut Self::Guard) -> &mut Hold;
+
+    async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>>;
+
+    async fn ends_within(leadership: &Self::Leadership, time: Duration) -> bool;
 }
 
-/// Remembers whether a candidate has ever reached a primary. From then on, a read-only server is a demoted one.
-#[derive(Clone, Default)]
-pub(crate) struct PrimaryCheck(Arc<AtomicBool>);
+/// The options of a candidate.
+#[derive(Clone)]
+pub(super) struct Election {
+    lock: NamedLock,
+    pub(super) idle_limit: Duration,
+    pub(super) longest_pause: Duration,
+    pub(super) waits_for_old_leader: bool,
+    /// Once a candidate has reached a primary, a read-only server counts as a demoted one.
+    has_seen_primary: Arc<AtomicBool>,
+}
 
-impl PrimaryCheck {
+pub(super) struct Term {
+    pub(super) start: Instant,
+    #[cfg(feature = "fence")]
+    pub(super) token: Option<FencingToken>,
+}
+
+impl Election {
+    pub(super) fn new(lock: NamedLock) -> Self {
+        let (idle_limit, longest_pause) = (Duration::from_secs(15), Duration::from_secs(5));
+        Self { lock, idle_limit, longest_pause, waits_for_old_leader: false, has_seen_primary: Arc::default() }
+    }
+
+    pub(super) fn name(&self) -> &LockName {
+        &self.lock.names()[0]
+    }
+
+    pub(super) fn lock(&self, wait: Duration) -> NamedLock {
+        self.lock.clone().timeout(wait).idle_limit(self.idle_limit)
+    }
+
+    pub(super) async fn campaign<K: Candidate<C>, C>(
+        &self,
+        candidate: &K,
+        timeout: Duration,
+    ) -> Result<K::Leadership, CampaignError> {
+        // The idle limit is validated first, so that a bad value fails before connecting.
+        IdleLimit::new(self.idle_limit).map_err(NamedLockError::from)?;
+        let start = Instant::now();
+        let mut backoff = Backoff::new(self.longest_pause);
+        loop {
+            let error = match self.attempt(candidate, start, timeout).await {
+                Ok(leadership) => return Ok(leadership),
+                Err(error) => error,
+            };
+            let left = timeout.saturating_sub(start.elapsed());
+            if left.is_zero() || !error.is_transient() {
+                return Err(error.after(start.elapsed()));
+            }
+            warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
+            K::Driver::pause(backoff.next().min(left)).await;
+        }
+    }
+
+    async fn attempt<K: Candidate<C>, C>(
+        &self,
+        candidate: &K,
+        start: Instant,
+        timeout: Duration,
+    ) -> Result<K::Leadership, CampaignError> {
+        let mut conn = candidate.connect().await?;
+        let guard = loop {
+            let left = timeout.saturating_sub(start.elapsed());
+            // A firewall may drop a connection that is idle for longer.
+            match candidate.acquire(conn, left.min(self.idle_limit)).await? {
+                Ok(guard) => break guard,
+                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
+                Err(failed) => return Err(failed.error.into()),
+            }
+        };
+        let leadership = candidate.take_over(guard).await?;
+        if self.waits_for_old_leader && K::ends_within(&leadership, self.idle_limit).await {
+            let reason = "the lock was lost during the wait for the old leader";
+            return Err(self.broken(Error::QueryBuilderError(reason.into())));
+        }
+        Ok(leadership)
+    }
+
     /// Returns whether the server accepts writes. After an error, a pool closes the connection.
-    pub(crate) async fn run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, CampaignError> {
-        let is_primary = is_primary::<D, C>(conn, self.0.load(Ordering::Relaxed)).await.map_err(|error| {
+    pub(super) async fn check_primary<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, CampaignError> {
+        let is_required = self.has_seen_primary.load(Ordering::Relaxed);
+        let is_primary = is_primary::<D, C>(conn, is_required).await.map_err(|error| {
             D::mark_broken(conn);
             CampaignError::NoConnection(error.into())
         })?;
-        self.0.fetch_or(is_primary, Ordering::Relaxed);
+        self.has_seen_primary.fetch_or(is_primary, Ordering::Relaxed);
         Ok(is_primary)
+    }
+
+    /// Issues the term's token, if there is a table for it, and starts the pings.
+    pub(super) async fn begin_term<K: Candidate<C>, C>(
+        &self,
+        mut guard: K::Guard,
+    ) -> Result<(K::Watched, Term), CampaignError> {
+        if self.check_primary::<K::Driver, C>(&mut guard).await? {
+            K::hold(&mut guard).require_primary();
+        }
+        #[cfg(feature = "fence")]
+        let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
+            Err(error @ FenceError::NoTable { .. }) => {
+                debug!(target: TARGET, "leads without a term: {error}");
+                None
+            }
+            token => Some(token.map_err(CampaignError::NoTerm)?),
+        };
+        let connection = K::hold(&mut guard).session().get();
+        let mut limit = Duration::from_secs(self.idle_limit.as_secs());
+        let watched = loop {
+            match K::keep_alive(guard, limit / 3).await {
+                Ok(watched) => break watched,
+                // The server's own `wait_timeout` is shorter than the idle limit.
+                Err(KeepAliveError::InvalidInterval { guard: refused, longest, .. }) => {
+                    (guard, limit) = (*refused, longest.expect("the interval is not zero"));
+                }
+                Err(KeepAliveError::Database { source, .. }) => return Err(self.broken(source)),
+            }
+        };
+        debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
+        Ok((
+            watched,
+            Term {
+                start: Instant::now(),
+                #[cfg(feature = "fence")]
+                token,
+            },
+        ))
+    }
+
+    fn broken(&self, source: Error) -> CampaignError {
+        NamedLockError::Broken { name: self.name().clone(), source }.into()
+    }
+}
+
+impl fmt::Debug for Election {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaderElection")
+            .field("lock", &self.lock)
+            .field("idle_limit", &self.idle_limit)
+            .field("longest_pause", &self.longest_pause)
+            .field("waits_for_old_leader", &self.waits_for_old_leader)
+            .finish_non_exhaustive()
     }
 }

@@ -93,8 +93,8 @@ impl<P: Connection> HeldLock<P> {
         resume(&mut **conn, hold.inside(), self.waited)
     }
 
-    pub(crate) fn require_primary(&mut self) {
-        self.guarded.1.require_primary();
+    pub(crate) fn hold(&mut self) -> &mut Hold {
+        &mut self.guarded.1
     }
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {

@@ -119,8 +119,8 @@ impl<P: Connection> HeldLock<P> {
         HeldLock::resume(CloseOnDrop::new(conn, hold), waited)
     }
 
-    pub(crate) fn require_primary(&mut self) {
-        self.armed.parts().1.require_primary();
+    pub(crate) fn hold(&mut self) -> &mut Hold {
+        self.armed.parts().1
     }
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {
