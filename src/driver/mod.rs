@@ -2,6 +2,8 @@
 
 pub(crate) mod blocking;
 pub(crate) mod cache;
+#[cfg(feature = "async")]
+pub(crate) mod close;
 #[cfg(test)]
 pub(crate) mod honest;
 #[cfg(feature = "async")]

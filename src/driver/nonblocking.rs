@@ -3,9 +3,7 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    slice,
     sync::atomic::{AtomicU64, Ordering},
-    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -19,32 +17,19 @@ use diesel::{
 };
 use diesel_async::TransactionManager;
 use futures_core::Stream;
-use tokio::{
-    task::{consume_budget, unconstrained},
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     ANSWER_LIMIT, Driver,
+    close::Handle,
     out_of_sync::OutOfSync,
     status::nonblocking::{self as status, AnyConnection},
 };
-use crate::{
-    name::{
-        LockName,
-        family::FamilyKind,
-        slots::{Slots, Wanted},
-    },
-    statement::{
-        SelectWithNonce, Statement,
-        acquire::{GetLock, GetLockOrAskOnce},
-        backend::{FromRow, Mariadb, NamedLockBackend, Sql},
-        hang_up::WithoutTypes,
-        holder::WhoHolds,
-        session::{KillOwn, Ping, kill_own},
-        several::GetLocks,
-        slots::Enter,
-    },
+use crate::statement::{
+    Statement,
+    backend::{FromRow, Mariadb, NamedLockBackend, Sql},
+    nonce::SelectWithNonce,
+    session::{KillOwn, Ping, kill_own},
 };
 
 /// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never will.
@@ -53,39 +38,42 @@ const KILL_LIMIT: Duration = Duration::from_secs(1);
 /// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfSync).
 pub(crate) struct Nonblocking;
 
-impl<C: AnyConnection> Driver<C> for Nonblocking {
+impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     const IS_ASYNC: bool = true;
 
-    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
     {
-        let number = next_number();
-        let row = first_row(conn, SelectWithNonce { statement, number });
-        let answer = in_time(statement.wait(), row).await.and_then(|(answered, row)| match answered == number {
+        let nonce = next_nonce();
+        let query = SelectWithNonce { statement, nonce };
+        handle.remember(&query);
+        let row = first_row(handle.conn(), query);
+        let answer = in_time(statement.wait(), row).await.and_then(|(answered, row)| match answered == nonce {
             true => Ok(statement.read(row)),
             false => Err(OutOfSync::OtherAnswer.into()),
         });
-        answer.inspect_err(|error| mark_if_out_of_sync(conn, error))
+        answer.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
-    async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()> {
-        let executed = in_time(Duration::ZERO, conn.execute_returning_count(C::Backend::statement(statement))).await;
-        executed.map(drop).inspect_err(|error| mark_if_out_of_sync(conn, error))
+    async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {
+        let executed =
+            in_time(Duration::ZERO, handle.conn().execute_returning_count(C::Backend::statement(statement))).await;
+        executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
     /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
     /// So if a question right before the query is answered in step, the query is, too.
-    async fn rows<Q, R>(conn: &mut C, query: Q) -> QueryResult<Vec<R>>
+    async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
         R: FromRow<Q::SqlType>,
         Mysql: QueryMetadata<Q::SqlType>,
         Mariadb: QueryMetadata<Q::SqlType>,
     {
-        check_in_sync(conn).await?;
-        let mut rows = pin!(C::Backend::load_async(conn, query).await?);
+        Self::query::<Ping>(handle, &Ping).await?;
+        let mut rows = pin!(C::Backend::load_async(handle.conn(), query).await?);
         let mut read = Vec::new();
         // Read to the end: unread rows would be in the way of the next statement.
         while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
@@ -94,30 +82,30 @@ impl<C: AnyConnection> Driver<C> for Nonblocking {
         read.into_iter().collect()
     }
 
-    async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize> {
-        conn.execute_returning_count(C::Backend::statement(statement)).await
+    async fn change<S: Sql>(handle: &mut H, statement: S) -> QueryResult<usize> {
+        handle.conn().execute_returning_count(C::Backend::statement(statement)).await
     }
 
-    async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {
-        conn.batch_execute(sql).await
+    async fn batch(handle: &mut H, sql: &str) -> QueryResult<()> {
+        handle.conn().batch_execute(sql).await
     }
 
     /// As text first: on a connection that is out of step, preparing a statement may wait for ever.
-    async fn kill_own(conn: &mut C) -> bool {
-        match timeout(KILL_LIMIT, conn.batch_execute(&kill_own())).await {
+    async fn kill_own(handle: &mut H) -> bool {
+        match timeout(KILL_LIMIT, handle.conn().batch_execute(&kill_own())).await {
             Err(_) => {
                 // It may never have been sent: rows that are still to be read come first.
-                close(conn);
+                handle.hang_up();
                 return false;
             }
-            Ok(Err(_)) => drop(Self::execute(conn, KillOwn).await),
+            Ok(Err(_)) => drop(Self::execute(handle, KillOwn).await),
             Ok(Ok(())) => {}
         }
         true
     }
 
-    async fn roll_back_innermost(conn: &mut C) -> QueryResult<()> {
-        C::TransactionManager::rollback_transaction(conn).await
+    async fn roll_back_innermost(handle: &mut H) -> QueryResult<()> {
+        C::TransactionManager::rollback_transaction(handle.conn()).await
     }
 
     async fn pause(time: Duration) {
@@ -126,20 +114,20 @@ impl<C: AnyConnection> Driver<C> for Nonblocking {
         }
     }
 
-    fn depth(conn: &mut C) -> QueryResult<u32> {
-        status::depth(conn)
+    fn depth(handle: &mut H) -> QueryResult<u32> {
+        status::depth(handle.conn())
     }
 
-    fn is_in_test_transaction(conn: &mut C) -> bool {
-        status::is_in_test_transaction(conn)
+    fn is_in_test_transaction(handle: &mut H) -> bool {
+        status::is_in_test_transaction(handle.conn())
     }
 
-    fn set_no_transaction(conn: &mut C) {
-        status::set_no_transaction(conn);
+    fn set_no_transaction(handle: &mut H) {
+        status::set_no_transaction(handle.conn());
     }
 
-    fn mark_broken(conn: &mut C) {
-        status::mark_broken(conn);
+    fn mark_broken(handle: &mut H) {
+        status::mark_broken(handle.conn());
     }
 }
 
@@ -149,14 +137,10 @@ fn mark_if_out_of_sync<C: AnyConnection>(conn: &mut C, error: &Error) {
     }
 }
 
-/// Returns a number that no question of this process has had, and that is too large for the answer to another `SELECT`.
-fn next_number() -> u64 {
+/// Returns a number that no query of this process has had. It is too large for an `i32`, so a pool can't take it for the result of its `SELECT 1`.
+fn next_nonce() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1 << 48);
     NEXT.fetch_add(1, Ordering::Relaxed)
-}
-
-async fn check_in_sync<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
-    Nonblocking::query(conn, &Ping).await
 }
 
 async fn first_row<C: AnyConnection, S: Statement>(
@@ -187,46 +171,6 @@ async fn in_time<T>(wait: Duration, answer: impl Future<Output = QueryResult<T>>
         }
     }
     Err(OutOfSync::Silent.into())
-}
-
-/// Closes a connection in any state, without waiting.
-///
-/// This works if one of the statements of an acquire is prepared. Otherwise, the server is asked to kill the session. But that can't be sent
-/// while rows arrive, and is not read while the session waits for a lock.
-pub(crate) fn close<C: AnyConnection>(conn: &mut C) {
-    let name = LockName::new("closed").expect("it is short");
-    let (lock, names) = (GetLock { name: &name, seconds: 0 }, slice::from_ref(&name));
-    let slots = Slots::new(FamilyKind::Permits, &name, 1, Wanted::All);
-    block_socket_io();
-    // The first poll may be used up by the rest of a dropped statement.
-    hang_up(conn, &lock);
-    hang_up(conn, &lock);
-    hang_up(conn, &GetLockOrAskOnce { name: &name, seconds: 0.0 });
-    hang_up(conn, &GetLocks { names });
-    hang_up(conn, &WhoHolds { name: &name });
-    hang_up(conn, &Enter::<4, true>(&slots));
-    hang_up(conn, &Enter::<4, false>(&slots));
-    hang_up(conn, &Enter::<16, true>(&slots));
-    hang_up(conn, &Enter::<16, false>(&slots));
-    hang_up(conn, &Enter::<64, true>(&slots));
-    hang_up(conn, &Enter::<64, false>(&slots));
-    let _ = poll_once(unconstrained(conn.batch_execute(&kill_own())));
-}
-
-fn hang_up<C: AnyConnection, S: Statement>(conn: &mut C, prepared: &S) {
-    let _ = poll_once(conn.execute_returning_count(C::Backend::statement(WithoutTypes(prepared))));
-}
-
-/// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect outside a runtime.
-///
-/// A waiting session notices a closed socket only if no unread byte precedes the end, not even the closing alert of TLS.
-fn block_socket_io() {
-    const MORE_THAN_THE_BUDGET: usize = 1024;
-    (0..MORE_THAN_THE_BUDGET).find(|_| poll_once(consume_budget()).is_pending());
-}
-
-fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
-    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ fn push_attempts<'b, DB: NamedLockBackend>(
 ///
 /// If the slot is the last one that is wanted, the turnstile is released. Otherwise it is held.
 ///
-/// There are always `SIZE` attempts, so that the statement has a static id (see `close` in the async driver). Those beyond the slots
+/// There are always `SIZE` attempts, so that the statement has a static id (see `driver::close`). Those beyond the slots
 /// repeat the last one, which is not free then.
 pub(crate) struct Enter<'a, const SIZE: usize, const IS_LAST: bool>(pub(crate) &'a Slots);
 

@@ -9,11 +9,11 @@ use std::{
 use diesel::mysql::Mysql;
 use diesel_async::{AsyncConnectionCore, AsyncMysqlConnection};
 use scopeguard::ScopeGuard;
-use tokio::{runtime::Handle, time::sleep};
+use tokio::{runtime, time::sleep};
 
 use crate::{
     driver::{
-        nonblocking::close,
+        close::{Closable, Handle},
         status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
     },
     lock::owned::Owned,
@@ -71,25 +71,19 @@ where
 /// A server checks once a second whether the client of a waiting session is still there.
 const LINGER: Duration = Duration::from_millis(1200);
 
-/// Whether the connection is owned or borrowed, and how it is given up.
-pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> + Send {
-    /// With `lingers`, an owned connection keeps its place in its pool until the server has noticed that it is closed.
-    fn discard(self, lingers: bool);
+/// A connection that a section owns or borrows.
+pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> + Send + Sized {
+    /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has noticed.
+    fn discard(self, _lingers: bool) {}
 }
 
-/// The caller has the connection, and may keep it.
-impl<C: AnyConnection> Connection for &mut C {
-    fn discard(self, _: bool) {
-        mark_and_close(self);
-    }
-}
+impl<C: AnyConnection> Connection for &mut C {}
 
 impl<C: AnyOwnedConnection> Connection for Owned<C> {
-    fn discard(mut self, lingers: bool) {
-        mark_and_close(&mut self.0);
+    fn discard(self, lingers: bool) {
         // Outside a runtime, some pools panic when a connection is dropped.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
-        if lingers && let Ok(runtime) = Handle::try_current() {
+        if lingers && let Ok(runtime) = runtime::Handle::try_current() {
             runtime.spawn(async move {
                 sleep(LINGER).await;
                 drop(conn);
@@ -100,13 +94,13 @@ impl<C: AnyOwnedConnection> Connection for Owned<C> {
 
 /// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second. If the
 /// connection can't be closed, the server is asked to kill the session after the statement that runs.
-fn mark_and_close<C: AnyConnection>(conn: &mut C) {
-    status::mark_broken(conn);
-    if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
+fn mark_and_close<P: Connection>(conn: &mut Closable<P>) {
+    status::mark_broken(conn.conn());
+    if catch_unwind(AssertUnwindSafe(|| conn.hang_up())).is_err() {
         // A hook of the application has panicked.
         let silently = || {
-            status::silence(conn);
-            close(conn);
+            status::silence(conn.conn());
+            conn.hang_up();
         };
         let _ = catch_unwind(AssertUnwindSafe(silently));
     }
@@ -116,16 +110,16 @@ fn mark_and_close<C: AnyConnection>(conn: &mut C) {
 /// answer would be taken for the answer to the next statement.
 pub(crate) struct CloseOnDrop<P: Connection> {
     /// `None` once it is disarmed.
-    conn: Option<P>,
+    conn: Option<Closable<P>>,
     hold: Hold,
     /// The runtime that it was armed in.
-    runtime: Option<Handle>,
+    runtime: Option<runtime::Handle>,
     lingers: bool,
 }
 
 impl<P: Connection> CloseOnDrop<P> {
-    pub(crate) fn new(conn: P, hold: Hold) -> Self {
-        Self { conn: Some(conn), hold, runtime: Handle::try_current().ok(), lingers: false }
+    pub(crate) fn new(conn: Closable<P>, hold: Hold) -> Self {
+        Self { conn: Some(conn), hold, runtime: runtime::Handle::try_current().ok(), lingers: false }
     }
 
     /// If this is dropped during a wait, its pool must not open another session while the server still has this one.
@@ -134,12 +128,12 @@ impl<P: Connection> CloseOnDrop<P> {
         self
     }
 
-    pub(crate) fn parts(&mut self) -> (&mut P::Target, &mut Hold) {
-        (&mut **self.conn.as_mut().expect(ARMED), &mut self.hold)
+    pub(crate) fn parts(&mut self) -> (&mut Closable<P>, &mut Hold) {
+        (self.conn.as_mut().expect(ARMED), &mut self.hold)
     }
 
     pub(crate) fn conn(&self) -> &P::Target {
-        self.conn.as_ref().expect(ARMED)
+        &self.conn.as_ref().expect(ARMED).conn
     }
 
     pub(crate) fn hold(&self) -> &Hold {
@@ -148,7 +142,7 @@ impl<P: Connection> CloseOnDrop<P> {
 
     /// Disarms it: nothing is in flight any more.
     pub(crate) fn disarm(mut self) -> P {
-        self.conn.take().expect(ARMED)
+        self.conn.take().expect(ARMED).conn
     }
 }
 
@@ -156,10 +150,11 @@ const ARMED: &str = "armed until it is disarmed, which consumes it";
 
 impl<P: Connection> Drop for CloseOnDrop<P> {
     fn drop(&mut self) {
-        if let Some(conn) = self.conn.take() {
+        if let Some(mut conn) = self.conn.take() {
             // The pool may have to replace it.
-            let _entered = self.runtime.as_ref().map(Handle::enter);
-            conn.discard(self.lingers && self.hold.may_be_waiting());
+            let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
+            mark_and_close(&mut conn);
+            conn.conn.discard(self.lingers && self.hold.may_be_waiting());
             log_line::dropped(&self.hold);
         }
     }

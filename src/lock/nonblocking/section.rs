@@ -12,7 +12,7 @@ use super::{
     work::{AsyncWork, caught},
 };
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
     error::NamedLockError,
     name::names::Names,
     section::{
@@ -53,7 +53,7 @@ pub(crate) async fn begin<P: Connection>(
     names: Names,
     request: Request,
 ) -> Result<HeldLock<P>, AcquireFailure<P>> {
-    begin_on(CloseOnDrop::new(conn, Hold::new(names)), request).await
+    begin_on(CloseOnDrop::new(Closable::new(conn), Hold::new(names)), request).await
 }
 
 pub(crate) async fn begin_on<P: Connection>(
@@ -116,7 +116,7 @@ impl<P: Connection> HeldLock<P> {
         let waited = self.waited;
         let (conn, hold) = self.armed.parts();
         let hold = hold.inside();
-        HeldLock::resume(CloseOnDrop::new(conn, hold), waited)
+        HeldLock::resume(CloseOnDrop::new(conn.reborrow(), hold), waited)
     }
 
     pub(crate) fn hold(&mut self) -> &mut Hold {
@@ -124,7 +124,7 @@ impl<P: Connection> HeldLock<P> {
     }
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {
-        self.armed.parts().0
+        &mut self.armed.parts().0.conn
     }
 
     pub(crate) fn conn_ref(&self) -> &P::Target {
@@ -142,7 +142,7 @@ impl<P: Connection> HeldLock<P> {
     /// Whether this session holds every lock.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let (conn, hold) = self.armed.parts();
-        let mut conn = poison_on_drop(conn);
+        let mut conn = poison_on_drop(&mut *conn.conn);
         let holds = hold.still_holds::<Nonblocking, _>(&mut **conn).await;
         Ok(finished(conn, holds)?)
     }
@@ -155,7 +155,7 @@ impl<P: Connection> HeldLock<P> {
     /// Kills the session, so that its release returns `Lost`.
     pub(crate) async fn kill(&mut self) {
         status::mark_broken(self.conn());
-        kill_own::<Nonblocking, _>(self.conn()).await;
+        kill_own::<Nonblocking, _>(self.armed.parts().0).await;
         self.armed.parts().1.set_killed();
     }
 

@@ -17,7 +17,7 @@ use super::{
     hand_off::{KillOnDrop, PooledLock, Turn},
 };
 use crate::{
-    driver::ANSWER_LIMIT,
+    driver::{ANSWER_LIMIT, close::Closable},
     lock::{
         NamedLock,
         nonblocking::{
@@ -49,7 +49,7 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     turns: &mut Turns<P, DB>,
 ) -> Acquired<P::Connection> {
     let hands_off = shared.hand_offs.are_for(lock, &request);
-    let armed = CloseOnDrop::new(Owned(conn), Hold::new(lock.locks().clone())).lingering();
+    let armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(lock.locks().clone())).lingering();
     // A future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
         if let Ok(runtime) = Handle::try_current() {

@@ -6,7 +6,7 @@ use tokio::{runtime::Handle, time::timeout};
 
 use super::{Shared, connection_pool::ConnectionPool};
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
     lock::{
         nonblocking::{
             cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection},
@@ -117,7 +117,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
 /// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
 async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
     let (conn, hold) = armed.parts();
-    let released = hold.release::<Nonblocking, C>(conn).await;
+    let released = hold.release::<Nonblocking, _>(conn).await;
     log_line::hand_off_unclaimed(hold, &released);
     let was_killed = hold.was_killed();
     drop(armed.disarm());
@@ -160,7 +160,7 @@ const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 async fn kill<P: ConnectionPool<DB>, DB: NamedLockBackend>(pool: &P, session: ConnectionId, names: Names) {
     // A statement that outlasts this ends by itself.
     let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
-    let mut armed = CloseOnDrop::new(Owned(conn), Hold::new(names.clone()));
+    let mut armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(names.clone()));
     // All of them were acquired by that session.
     let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
     drop(armed.disarm());
