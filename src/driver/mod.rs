@@ -9,6 +9,8 @@ pub(crate) mod honest;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 pub(crate) mod out_of_sync;
+#[cfg(feature = "blocking")]
+pub(crate) mod prepared_transaction;
 pub(crate) mod retry;
 #[cfg(test)]
 pub(crate) mod script;

@@ -4,7 +4,9 @@
 pub(crate) mod nonblocking;
 
 use diesel::{
-    connection::{Instrumentation, LoadConnection, TransactionManager, TransactionManagerStatus},
+    connection::{
+        Instrumentation, LoadConnection, TransactionDepthChange, TransactionManager, TransactionManagerStatus,
+    },
     mysql::Mysql,
     result::QueryResult,
 };
@@ -68,6 +70,11 @@ pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
 fn depth_with_test<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     let depth = C::TransactionManager::transaction_manager_status_mut(conn).transaction_depth()?;
     Ok(depth.map_or(0, Into::into))
+}
+
+/// Tells Diesel that a transaction was begun or ended without its transaction manager.
+pub(super) fn change_depth<C: AnyConnection>(conn: &mut C, change: TransactionDepthChange) -> QueryResult<()> {
+    C::TransactionManager::transaction_manager_status_mut(conn).transaction_state()?.change_transaction_depth(change)
 }
 
 /// Makes Diesel believe that no transaction is open.

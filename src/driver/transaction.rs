@@ -14,7 +14,7 @@ use super::{
 use crate::statement::backend::NamedLockBackend;
 
 /// One round trip when warm. A batch takes three: it switches several statements on and off.
-struct Commit;
+pub(super) struct Commit;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {

@@ -45,6 +45,7 @@ pub struct NamedLock {
     pub(crate) timeout: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) idle_limit: Option<Duration>,
+    prepares_transaction: bool,
 }
 
 impl NamedLock {
@@ -124,7 +125,7 @@ impl NamedLock {
 
     const fn of(names: Names) -> Self {
         let timeout = Timeout::After(Self::DEFAULT_TIMEOUT);
-        Self { names, slots: None, timeout, reentrant: false, idle_limit: None }
+        Self { names, slots: None, timeout, reentrant: false, idle_limit: None, prepares_transaction: false }
     }
 
     pub(crate) fn of_slots(slots: Slots) -> Self {

@@ -17,6 +17,7 @@ mod left_open;
 mod logging;
 mod lost;
 mod names;
+mod prepared_transactions;
 mod session_settings;
 mod several;
 mod several_at_once;

@@ -148,6 +148,8 @@ fn a_candidate_that_waits_is_never_silent_for_long() {
 
 #[test]
 fn a_campaign_that_can_not_be_won_ends_at_once() {
+    // The start of the server is not part of the campaign.
+    server();
     let (name, start) = (fresh("in_vain"), Instant::now());
     let unasked = with_connections(&name, || unreachable!("the limit is refused before any I/O"));
     let refused = unasked.idle_limit(Duration::ZERO).campaign(SOON).unwrap_err();

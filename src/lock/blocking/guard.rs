@@ -128,7 +128,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         E: From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        transaction(self.held_lock_mut().conn(), work)
+        transaction(self.held_lock_mut().conn(), false, work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

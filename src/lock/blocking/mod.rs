@@ -135,7 +135,38 @@ impl NamedLock {
         E: From<NamedLockError> + From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        self.run(conn, |conn| transaction(conn, work))
+        self.run(conn, |conn| self.transaction(conn, work))
+    }
+
+    /// Makes [`run_transaction`](Self::run_transaction), also that of a pool, take four round trips instead of eight.
+    ///
+    /// Diesel's `BEGIN` and `COMMIT` take three round trips each, while the lock is held. With this option they are cached prepared
+    /// statements. MySQL can't prepare `BEGIN`, so `COMMIT AND CHAIN NO RELEASE` begins the transaction. Savepoints, isolation levels, errors
+    /// and Diesel's transaction events stay the same; `completion_type` does not apply to the commit.
+    ///
+    /// It is off by default, because query logs and proxies see no `BEGIN`, and a wrapper's own transaction manager is only called for a
+    /// rollback. It has no effect on guards, in a test transaction, or on async connections, which take four round trips anyway.
+    ///
+    /// ```no_run
+    /// # use diesel::prelude::*;
+    /// # use diesel_named_lock::NamedLock;
+    /// static STOCK: NamedLock = NamedLock::from_static("shop:stock").prepared_transaction();
+    ///
+    /// fn sell(conn: &mut MysqlConnection) -> QueryResult<usize> {
+    ///     STOCK.run_transaction(conn, |conn| diesel::sql_query("UPDATE stock SET count = count - 1").execute(conn))
+    /// }
+    /// ```
+    pub const fn prepared_transaction(mut self) -> Self {
+        self.prepares_transaction = true;
+        self
+    }
+
+    pub(crate) fn transaction<C: AnyConnection, T, E: From<diesel::result::Error>>(
+        &self,
+        conn: &mut C,
+        work: impl FnOnce(&mut C) -> Result<T, E>,
+    ) -> Result<T, E> {
+        transaction(conn, self.prepares_transaction, work)
     }
 
     /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like [`run`](Self::run).

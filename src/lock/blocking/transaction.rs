@@ -1,44 +1,46 @@
-//! A transaction whose rollback may be struck.
+//! A transaction whose rollback may be interrupted.
 
 use diesel::result::Error;
 
 use crate::{
     driver::{
         blocking::{Blocking, ready},
+        prepared_transaction,
         status::{self, AnyConnection},
     },
     section::ask::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that `KILL QUERY` has struck, and
+/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not retry a `ROLLBACK` that `KILL QUERY` has interrupted, and
 /// treats the connection as broken.
 ///
 /// # Errors
 ///
 /// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns Diesel's error if `BEGIN` or
 /// `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit what `work` has written.
-pub(crate) fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
+pub(crate) fn transaction<C, T, E, F>(conn: &mut C, is_prepared: bool, work: F) -> Result<T, E>
 where
     C: AnyConnection,
     E: From<Error>,
     F: FnOnce(&mut C) -> Result<T, E>,
 {
     let is_test = status::is_in_test_transaction(conn);
-    let (mut error, mut was_sound) = (None, false);
-    let outcome = conn.transaction(|conn| {
+    let (mut error, mut was_healthy) = (None, false);
+    let work = |conn: &mut C| {
         let value = work(conn).map_err(|of_work| {
             error = Some(of_work);
             Error::RollbackTransaction
         });
-        was_sound = status::depth(conn).is_ok();
+        was_healthy = status::depth(conn).is_ok();
         value
-    });
+    };
+    let outcome = if is_prepared && !is_test { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
     // After the closure, only a `ROLLBACK` can have done this.
-    let failed_to_roll_back = was_sound && !is_test && status::depth(conn).is_err();
+    let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
     if failed_to_roll_back && ready(roll_back_plainly::<Blocking, C>(conn)).is_ok() {
         status::set_no_transaction(conn);
     }
-    let failed_to_commit = was_sound && outcome.is_err() && error.is_none();
+    let failed_to_commit = was_healthy && outcome.is_err() && error.is_none();
     if failed_to_commit {
         // The connection may be diesel-async's `AsyncConnectionWrapper`.
         ready(roll_back_refused::<Blocking, C>(conn));

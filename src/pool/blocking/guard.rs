@@ -113,7 +113,7 @@ where
         E: From<diesel::result::Error>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        transaction(&mut **self, work)
+        transaction(&mut **self, false, work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

@@ -18,7 +18,7 @@ use crate::{
         status::AnyConnection,
     },
     error::NamedLockError,
-    lock::{NamedLock, blocking::transaction::transaction},
+    lock::NamedLock,
     name::LockName,
     queue::line::Queue,
     section::{
@@ -268,7 +268,7 @@ where
         E: From<NamedLockError> + From<diesel::result::Error>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        self.run(lock, |conn| transaction(conn, work))
+        self.run(lock, |conn| lock.transaction(conn, work))
     }
 
     /// Like [`run`](Self::run), for a closure that may return any type: see [`NamedLock::section`].

@@ -1,0 +1,55 @@
+//! A blocking transaction that begins and commits by cached statements, in one round trip each.
+
+use std::num::NonZeroU32;
+
+use diesel::{
+    connection::{InstrumentationEvent, TransactionDepthChange, TransactionManager},
+    query_builder::{AstPass, QueryFragment, QueryId},
+    result::{Error, QueryResult},
+};
+
+use super::{
+    cache,
+    status::{self, AnyConnection},
+    transaction::Commit,
+};
+use crate::statement::backend::NamedLockBackend;
+
+const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;
+
+/// Behaves like Diesel's `transaction` on a connection without an open one.
+pub(crate) fn run<C: AnyConnection, T>(conn: &mut C, work: impl FnOnce(&mut C) -> QueryResult<T>) -> QueryResult<T> {
+    conn.instrumentation().on_connection_event(InstrumentationEvent::begin_transaction(OUTERMOST));
+    cache::clear_on_error(conn, |conn| conn.execute_returning_count(&Begin))?;
+    status::change_depth(conn, TransactionDepthChange::IncreaseDepth)?;
+    match work(conn) {
+        Ok(value) => commit(conn).map(|()| value),
+        Err(error) => C::TransactionManager::rollback_transaction(conn).and(Err(error)),
+    }
+}
+
+fn commit<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
+    if status::depth(conn) != Ok(1) {
+        // The closure has left a savepoint open, ended the transaction or broken the connection.
+        return C::TransactionManager::commit_transaction(conn);
+    }
+    conn.instrumentation().on_connection_event(InstrumentationEvent::commit_transaction(OUTERMOST));
+    let Err(error) = cache::clear_on_error(conn, |conn| conn.execute_returning_count(&Commit)) else {
+        return status::change_depth(conn, TransactionDepthChange::DecreaseDepth);
+    };
+    Err(match C::TransactionManager::rollback_transaction(conn) {
+        Ok(()) => error,
+        Err(rollback) => Error::RollbackErrorOnCommit { rollback_error: rollback.into(), commit_error: error.into() },
+    })
+}
+
+/// MySQL refuses to prepare `BEGIN` (error 1295), which also commits what is open and begins a transaction.
+#[derive(QueryId)]
+struct Begin;
+
+impl<DB: NamedLockBackend> QueryFragment<DB> for Begin {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
+        out.push_sql("COMMIT AND CHAIN NO RELEASE");
+        Ok(())
+    }
+}
