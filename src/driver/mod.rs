@@ -38,7 +38,7 @@ pub(crate) trait Driver<C> {
     /// Whether a statement can be cancelled, or given up after a time limit.
     const IS_ASYNC: bool = false;
 
-    /// Sends a question and reads its answer. If it fails, what the connection has prepared is dropped.
+    /// Sends a query and reads its answer. If it fails, what the connection has prepared is dropped.
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
     where
         Mysql: QueryMetadata<S::SqlType>,

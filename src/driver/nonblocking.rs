@@ -35,7 +35,7 @@ use crate::statement::{
 /// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
-/// The futures of an async driver wait. A dropped future leaves its connection [out of step](OutOfSync).
+/// The futures of an async driver wait. A dropped future leaves its connection [out of sync](OutOfSync).
 pub(crate) struct Nonblocking;
 
 impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
@@ -64,7 +64,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 
     /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
-    /// So if a question right before the query is answered in step, the query is, too.
+    /// So if a ping right before the query is answered in sync, the query is, too.
     async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
@@ -90,7 +90,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.conn().batch_execute(sql).await
     }
 
-    /// As text first: on a connection that is out of step, preparing a statement may wait for ever.
+    /// As text first: on a connection that is out of sync, preparing a statement may wait for ever.
     async fn kill_own(handle: &mut H) -> bool {
         match timeout(KILL_LIMIT, handle.conn().batch_execute(&kill_own())).await {
             Err(_) => {

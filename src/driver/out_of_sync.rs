@@ -1,4 +1,4 @@
-//! A connection whose answers no longer match its questions.
+//! A connection whose answers no longer match its queries.
 
 use diesel::result::Error;
 use thiserror::Error as ThisError;

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::statement::backend::NamedLockBackend;
 
-/// One round trip when warm. A batch takes three: it switches several statements on and off.
+/// One round trip when warm. A batch takes three: it enables and disables multi-statement mode.
 pub(super) struct Commit;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
@@ -41,7 +41,7 @@ pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Fa
     retry!(D, conn, RetryOn::UnknownError, D::execute(conn, Commit).await)
 }
 
-/// Commits, again if `KILL QUERY` may have struck it.
+/// Commits, again if `KILL QUERY` may have interrupted it.
 pub(crate) async fn commit_with_retry<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     retry!(D, conn, RetryOn::UnknownError, commit::<D, C>(conn).await)
 }

@@ -9,7 +9,7 @@ use super::NamedLockError;
 /// If it is dropped, so is the connection. `?` turns it into a [`NamedLockError`] or a `Box<dyn Error>`. For any other error
 /// type, use `.map_err(NamedLockError::from)?`.
 pub struct GuardError<C> {
-    /// The connection. It is sound, or marked broken so that a pool closes it.
+    /// The connection. It is healthy, or marked broken so that a pool closes it.
     pub conn: C,
     /// What went wrong.
     pub error: NamedLockError,
@@ -56,7 +56,7 @@ pub enum KeepAliveError<G> {
         /// The session's `wait_timeout`, which the interval must be below. `None` if the server was not asked.
         longest: Option<Duration>,
     },
-    /// The question for the session's `wait_timeout` failed. The lock is probably lost.
+    /// The query for the session's `wait_timeout` failed. The lock is probably lost.
     #[error("`wait_timeout` of the session can't be read: {source}")]
     #[non_exhaustive]
     Database {

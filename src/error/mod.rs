@@ -243,7 +243,7 @@ pub enum NamedLockError {
     /// the connection (a pool closes it at check-in) and use another one. If the session was killed while it waited, it may still be
     /// granted the lock for some milliseconds, until the server notices.
     ///
-    /// Also if `KILL QUERY` struck at the moment of the grant: then the session was killed, because it may have held the lock.
+    /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have held the lock.
     #[error(
         "connection for a section on named lock `{name}` is broken: the server is gone, or Diesel's transaction manager is in \
          error; drop the connection and use another one (also after migrations on a pooled connection)"
@@ -284,7 +284,7 @@ impl NamedLockError {
         matches!(self, Self::Timeout { .. })
     }
 
-    /// Returns whether the closure has run: the first question before a retry.
+    /// Returns whether the closure has run: what to check before a retry.
     ///
     /// `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
     /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). Also for [`Database`](Self::Database), the error of the closure itself, or

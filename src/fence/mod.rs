@@ -62,7 +62,7 @@
 //!   are one lock. That refuses more than necessary, never less.
 //! * **Inside Diesel's test transaction**, tokens are rolled back with it.
 //! * **A transaction that raw SQL has begun** (`batch_execute("BEGIN")`, or any statement after `SET autocommit = 0`) is
-//!   committed before the token is issued, because the token must be committed before you use it. If `KILL QUERY` strikes that commit, it
+//!   committed before the token is issued, because the token must be committed before you use it. If `KILL QUERY` interrupts that commit, it
 //!   may become a rollback without an error, if it waited for a backup. So commit before the call.
 
 #[cfg(feature = "blocking")]

@@ -140,8 +140,8 @@ pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> R
     retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key).await)
 }
 
-/// If `KILL QUERY` strikes one of these, a server may answer without an error that there is no row. So both are repeated before that is
-/// believed. The question comes first, since a change might execute a statement that an async closure has cancelled.
+/// If `KILL QUERY` interrupts one of these, a server may answer without an error that there is no row. So both are repeated before that is
+/// believed. The query comes first, since a change might execute a statement that an async closure has cancelled.
 async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> QueryResult<Option<u64>> {
     for pause in pauses() {
         let newest = D::query(conn, &NewestToken { key }).await?;

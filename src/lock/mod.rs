@@ -196,7 +196,7 @@ impl NamedLock {
     /// The inner section runs under the outer section's lock. It neither waits nor releases, and at its end it checks that the lock is
     /// still held. A lock that a `GET_LOCK` by hand acquired on this session is treated in the same way: it stays held.
     ///
-    /// Costs one round trip more. Several locks are acquired one by one, each after such a question.
+    /// Costs one round trip more. Several locks are acquired one by one, each after such a query.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -218,7 +218,7 @@ impl NamedLock {
     ///
     /// Defaults to no limit: the session's own timeouts apply.
     ///
-    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that `KILL QUERY` has struck. See
+    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that `KILL QUERY` has interrupted. See
     /// [`IdleLimit`], also for **what it requires of a closure that computes for long**. The session's timeouts are shortened before the acquire and restored after the release. If they can't be
     /// restored, the session is killed.
     ///

@@ -2,9 +2,10 @@
 
 use std::{
     fmt::{self, Display},
+    ops::DerefMut,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, RecvTimeoutError},
     },
@@ -14,7 +15,13 @@ use std::{
 use log::warn;
 use scopeguard::ScopeGuard;
 
-use crate::section::log_line::TARGET;
+use crate::{
+    driver::Driver,
+    error::guard::KeepAliveError,
+    name::names::Names,
+    section::{ask::longest_idle_time, log_line::TARGET},
+    session::ConnectionId,
+};
 
 pub(crate) const SHORTEST_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -183,5 +190,23 @@ impl fmt::Debug for Watch {
             .field("is_lost", &self.is_lost())
             .field("silent_for", &self.silent_for())
             .finish_non_exhaustive()
+    }
+}
+
+/// Checks `interval` against the session's `wait_timeout`, and returns the guard with a watch that expires after that time.
+pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
+    mut guard: G,
+    interval: Duration,
+    names: &Names,
+    connection_id: ConnectionId,
+) -> Result<(G, Arc<Watch>), KeepAliveError<G>> {
+    let start = Instant::now();
+    let longest = if interval.is_zero() { Ok(None) } else { longest_idle_time::<D, C>(&mut guard).await.map(Some) };
+    match longest {
+        Ok(Some(longest)) if interval < longest => {
+            Ok((guard, Watch::new(start, longest, format!("{names} on connection {connection_id}")).into()))
+        }
+        Ok(longest) => Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest }),
+        Err(source) => Err(KeepAliveError::Database { guard: guard.into(), source }),
     }
 }

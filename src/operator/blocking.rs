@@ -190,13 +190,13 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer the simplest of the questions, or if the session has a `sql_select_limit`, which would
+/// Returns Diesel's error if the server does not answer the simplest of the queries, or if the session has a `sql_select_limit`, which would
 /// hide rows.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> QueryResult<ServerReport> {
     ready(protocol::server_report::<Blocking, C>(conn))
 }
 
-/// Questions about one lock, which need no privilege.
+/// Queries about one lock, which need no privilege.
 impl LockName {
     /// Returns whether this lock is free at this moment. One round trip.
     ///

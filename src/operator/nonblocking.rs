@@ -187,7 +187,7 @@ pub fn kill_holder<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer the simplest of the questions.
+/// Returns Diesel's error if the server does not answer the simplest of the queries.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);

@@ -1,6 +1,7 @@
-//! How often a lock is handed off, and the events for that.
+//! The decisions and events that blocking and async pools share.
 
 use std::{
+    error::Error,
     fmt,
     time::{Duration, Instant},
 };
@@ -51,12 +52,26 @@ pub(crate) struct Waited {
 }
 
 impl Waited {
+    pub(crate) fn no_connection(
+        self,
+        name: &LockName,
+        deadline: Deadline,
+        source: Box<dyn Error + Send + Sync>,
+    ) -> NamedLockError {
+        NamedLockError::NoConnection { name: name.clone(), waited: deadline.elapsed(), in_queue: self.in_queue, source }
+    }
+
     pub(crate) fn add_to(self, mut error: NamedLockError) -> NamedLockError {
         if let NamedLockError::Timeout { in_queue, in_checkout, .. } = &mut error {
             (*in_queue, *in_checkout) = (self.in_queue, self.in_checkout);
         }
         error
     }
+}
+
+/// Returns how long a checkout may take. A section that does not wait for the lock still waits for a connection, as long as its pool does.
+pub(crate) fn checkout_limit(deadline: Deadline, of_pool: Duration) -> Duration {
+    if deadline.waits() { deadline.at_most(of_pool) } else { of_pool }
 }
 
 /// The turn did not come in time. `holder` is the session that holds the lock in the current turn.
@@ -98,7 +113,7 @@ impl HandOffs {
         self.event_handler.handle_waited(WaitedEvent { names, in_queue, in_checkout, on_server });
     }
 
-    pub(crate) fn report_not_begun(&self, names: &[LockName], error: &NamedLockError) {
+    pub(crate) fn report_failure(&self, names: &[LockName], error: &NamedLockError) {
         if matches!(error, NamedLockError::Timeout { .. } | NamedLockError::NoConnection { .. }) {
             self.event_handler.handle_timed_out(TimedOutEvent { names, error });
         }

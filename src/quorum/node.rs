@@ -187,7 +187,7 @@ where
         while let Some(node) = self.node.upgrade() {
             let answers = node.answers();
             let mut health = node.lock();
-            // If it took so long that another one has followed, that one knows better.
+            // Discard this result if a newer probe has started.
             if answers == Some(true) && health.probed == Some(self.began) {
                 let was_down = health.down.take().is_some();
                 drop(health);

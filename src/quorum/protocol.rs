@@ -30,7 +30,7 @@ impl Rules {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Order {
-    /// Be reached, and be the server that it has always been.
+    /// Connect, and verify that the server's identity has not changed.
     Connect,
     /// Acquire the lock if it is free.
     Acquire,

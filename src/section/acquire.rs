@@ -23,7 +23,7 @@ use crate::{
     statement::{
         acquire::Answer,
         release::{self, ReleaseLock},
-        several::MOST,
+        several::MAX_BATCH,
     },
     time::{Deadline, Timeout},
 };
@@ -122,7 +122,7 @@ impl Hold {
             if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_expired() {
                 return Err(timed_out(self.name(self.held).clone(), request.deadline));
             }
-            let at_once = (count - self.held).min(MOST);
+            let at_once = (count - self.held).min(MAX_BATCH);
             // One by one, so that it is known for each lock whether an outer section holds it.
             if at_once > 1 && !is_taken && !is_reentrant {
                 let acquired = self.get_free_locks::<D, C>(conn, at_once, request.deadline).await?;

@@ -14,7 +14,7 @@ use crate::{
     statement::{
         acquire::Answer,
         release,
-        several::{GetLocks, MOST, ReleaseLocks},
+        several::{GetLocks, MAX_BATCH, ReleaseLocks},
     },
     time::Deadline,
 };
@@ -54,7 +54,7 @@ impl Hold {
 
     /// Releases the last locks, as many as fit into one statement.
     pub(super) async fn release_several<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
-        let first = self.held.saturating_sub(MOST);
+        let first = self.held.saturating_sub(MAX_BATCH);
         let release = ReleaseLocks { names: &self.names.as_slice()[first..self.held], session: self.session.get() };
         let (answers, mut struck) = ask_to_release::<D, C, _>(conn, &release).await;
         let answers = match answers {

@@ -59,7 +59,7 @@ pub(crate) struct GetLockOnMysql<'a> {
     pub(crate) seconds: u32,
 }
 
-fn push_question<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: &'b LockName) -> QueryResult<()> {
+fn push_get_lock<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: &'b LockName) -> QueryResult<()> {
     out.push_sql("IF(IS_USED_LOCK(");
     push_name(out, name)?;
     out.push_sql(") = CONNECTION_ID(), 2, GET_LOCK(");
@@ -79,7 +79,7 @@ pub(super) fn push_session<'b, DB: NamedLockBackend>(
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        push_question(&mut out, self.name)?;
+        push_get_lock(&mut out, self.name)?;
         out.push_sql(", ");
         DB::bind::<Unsigned<Integer>, _>(&mut out, &self.seconds)?;
         out.push_sql(")), ");
@@ -89,7 +89,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOrAskOnce<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        push_question(&mut out, self.name)?;
+        push_get_lock(&mut out, self.name)?;
         out.push_sql(", (0 /*M! + 1 */) * ");
         DB::bind::<Double, _>(&mut out, &self.seconds)?;
         out.push_sql(")), ");

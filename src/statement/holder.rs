@@ -197,7 +197,7 @@ impl Process {
 
 /// Describes a session as far as the server shows it to this account.
 ///
-/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` strikes the question, it is NULL throughout.
+/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` interrupts the query, it is NULL throughout.
 pub(crate) struct DescribeSession {
     id: u64,
     list: ProcessList,

@@ -1,6 +1,6 @@
 //! SQL as data: each statement, its parameters, and the meaning of its answer.
 //!
-//! No other module writes SQL. A driver sends it.
+//! These are the statements of sections. A feature's own are in its module `sql`. A driver sends them.
 
 pub(crate) mod acquire;
 pub(crate) mod backend;
@@ -32,7 +32,7 @@ pub(crate) trait Scripted {}
 #[cfg(not(test))]
 impl<T> Scripted for T {}
 
-/// A question with one row for an answer: its columns, what follows them, and what the row means. A driver sends it inside a
+/// A query with one row for an answer: its columns, what follows them, and what the row means. A driver sends it inside a
 /// [`select`].
 pub(crate) trait Statement: Query + Sql + Scripted {
     type Row: FromRow<Self::SqlType>;

@@ -15,7 +15,7 @@ use super::{
 use crate::name::LockName;
 
 /// How many locks one statement acquires or releases, at most.
-pub(crate) const MOST: usize = 10;
+pub(crate) const MAX_BATCH: usize = 10;
 
 /// Acquires the locks in their order, up to the first that is not free. Never waits.
 ///
@@ -23,7 +23,7 @@ pub(crate) const MOST: usize = 10;
 /// `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in any order. `CASE f(?) WHEN …` is
 /// no alternative, because MySQL 5.7 binds that parameter last.
 ///
-/// There are always as many questions as fit. Those beyond the names repeat the last one, which is not free then.
+/// There are always `MAX_BATCH` attempts. Those beyond the names repeat the last one, which is not free then.
 pub(crate) struct GetLocks<'a> {
     pub(crate) names: &'a [LockName],
 }
@@ -36,7 +36,7 @@ impl GetLocks<'_> {
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for GetLocks<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        for index in 0..MOST {
+        for index in 0..MAX_BATCH {
             if index == 1 {
                 // Under a pseudo id, the first lock is one too many.
                 out.push_sql("IF(IS_USED_LOCK(");
@@ -50,7 +50,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLocks<'_> {
             out.push_sql(", 0), 0, 1 + ");
         }
         out.push_sql("0");
-        out.push_sql(&") AS SIGNED), 0)".repeat(MOST - 1));
+        out.push_sql(&") AS SIGNED), 0)".repeat(MAX_BATCH - 1));
         out.push_sql(", 0)) AS SIGNED), 0), ");
         push_session(&mut out, self.name(0))
     }

@@ -153,7 +153,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// lent to another thread. That thread pings it at once and then every `interval`, with one round trip each. An interval below a
     /// millisecond counts as one millisecond.
     ///
-    /// A ping that fails is repeated, up to 20 times, since `KILL QUERY` may have struck it. If all of them fail,
+    /// A ping that fails is repeated, up to 20 times, since `KILL QUERY` may have interrupted it. If all of them fail,
     /// [`Watch::is_lost`] is true from then on, and the connection is marked broken, so that a pool closes it. When `compute` has
     /// returned, the session is killed, and the section returns [`Lost`](NamedLockError::Lost).
     ///

@@ -117,7 +117,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// In addition, a `ROLLBACK` that `KILL QUERY` has struck is sent again, as in
+    /// In addition, a `ROLLBACK` that `KILL QUERY` has interrupted is sent again, as in
     /// [`run_transaction`](NamedLock::run_transaction).
     ///
     /// # Errors
@@ -169,7 +169,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the question for it.
+    /// server does not answer the query for it.
     ///
     /// # Panics
     ///

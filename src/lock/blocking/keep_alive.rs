@@ -10,7 +10,7 @@ use std::{
         mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
@@ -19,12 +19,9 @@ use crate::{
         status::{self, AnyConnection},
     },
     error::{NamedLockError, guard::KeepAliveError},
-    lock::watch::Watch,
+    lock::watch::{Watch, watch_guard},
     name::{LockName, names::Names},
-    section::{
-        ask::{longest_idle_time, ping},
-        kill::kill_own,
-    },
+    section::{ask::ping, kill::kill_own},
     session::ConnectionId,
 };
 
@@ -33,7 +30,7 @@ use crate::{
 /// Returned by [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). The connection can't be used until
 /// [`into_guard`](Self::into_guard) returns the guard.
 ///
-/// A ping asks whether the session holds the lock: one round trip for each name. If `KILL QUERY` strikes it, it is sent again.
+/// A ping asks whether the session holds the lock: one round trip for each name. If `KILL QUERY` interrupts it, it is sent again.
 ///
 /// # When the lock is lost
 ///
@@ -70,7 +67,7 @@ type End<G> = Box<dyn FnOnce(G) + Send>;
 
 /// Moves the guard into a thread that pings it, by `still_holds`.
 pub(crate) fn keep_alive<G>(
-    mut guard: G,
+    guard: G,
     interval: Duration,
     (names, connection_id): (Names, ConnectionId),
     still_holds: fn(&mut G) -> Result<bool, NamedLockError>,
@@ -78,19 +75,7 @@ pub(crate) fn keep_alive<G>(
 where
     G: DerefMut<Target: AnyConnection + Sized> + Send + 'static,
 {
-    if interval.is_zero() {
-        return Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest: None });
-    }
-    let start = Instant::now();
-    let longest = match ready(longest_idle_time::<Blocking, _>(&mut *guard)) {
-        Ok(longest) if interval < longest => longest,
-        Ok(longest) => {
-            let (guard, longest) = (guard.into(), Some(longest));
-            return Err(KeepAliveError::InvalidInterval { guard, interval, longest });
-        }
-        Err(source) => return Err(KeepAliveError::Database { guard: guard.into(), source }),
-    };
-    let watch = Arc::new(Watch::new(start, longest, format!("{names} on connection {connection_id}")));
+    let (mut guard, watch) = ready(watch_guard::<Blocking, _, G>(guard, interval, &names, connection_id))?;
     let (ends, ended) = mpsc::channel::<End<G>>();
     let pings = {
         let watch = watch.clone();
@@ -98,7 +83,7 @@ where
             let mut end = watch.ping_while(interval, &ended, || still_holds(&mut guard));
             if watch.is_lost() {
                 status::mark_broken(&mut *guard);
-                // If the ping was only struck, the release could succeed, although the loss was reported.
+                // If the ping was only interrupted, the release could succeed, although the loss was reported.
                 end = end.or_else(|| ended.recv().ok());
                 ready(kill_own::<Blocking, _>(&mut *guard));
             }
@@ -255,7 +240,7 @@ where
             watch.ping_while(interval, &computing, || ready(ping::<Blocking, C>(conn)).map(|()| true));
             if watch.is_lost() {
                 status::mark_broken(conn);
-                // If the ping was only struck, the release could succeed, although the loss was reported. And after `compute`, a
+                // If the ping was only interrupted, the release could succeed, although the loss was reported. And after `compute`, a
                 // `KILL` is less likely to fail.
                 let _ = computing.recv();
                 ready(kill_own::<Blocking, C>(conn));

@@ -6,8 +6,6 @@ use std::{
     time::Duration,
 };
 
-use diesel::result::QueryResult;
-
 use super::{
     NamedLock,
     cancel::AnyOwnedConnection,
@@ -22,7 +20,7 @@ use crate::{
         guard::{GuardError, KeepAliveError},
     },
     lock::owned::Owned,
-    name::{LockName, names::Names},
+    name::LockName,
     session::ConnectionId,
 };
 
@@ -115,7 +113,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// In addition, a `ROLLBACK` that `KILL QUERY` has struck is sent again, as in
+    /// In addition, a `ROLLBACK` that `KILL QUERY` has interrupted is sent again, as in
     /// [`run_transaction`](NamedLock::run_transaction).
     ///
     /// If the future is dropped, the connection is marked broken.
@@ -154,7 +152,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the question for it.
+    /// server does not answer the query for it.
     ///
     /// # Panics
     ///
@@ -177,20 +175,8 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 }
 
 impl<C: AnyOwnedConnection> Watchable for NamedLockGuard<C> {
-    fn watched_locks(&self) -> (Names, ConnectionId) {
-        (self.0.locks().clone(), self.0.session())
-    }
-
-    async fn longest_idle_time(&mut self) -> QueryResult<Duration> {
-        self.0.longest_idle_time().await
-    }
-
-    async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.0.still_holds().await
-    }
-
-    async fn kill(&mut self) {
-        self.0.kill().await;
+    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>> {
+        &mut self.0
     }
 }
 

@@ -3,13 +3,13 @@
 use std::{
     fmt,
     future::{Future, poll_fn},
+    ops::DerefMut,
     panic::resume_unwind,
     pin::pin,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use diesel::result::QueryResult;
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
@@ -17,7 +17,8 @@ use tokio::{
 };
 
 use super::{
-    cancel::{finished, poison_on_drop},
+    cancel::{AnyOwnedConnection, finished, poison_on_drop},
+    section::HeldLock,
     work::caught,
 };
 use crate::{
@@ -25,8 +26,11 @@ use crate::{
         nonblocking::Nonblocking,
         status::nonblocking::{self as status, AnyConnection},
     },
-    error::{NamedLockError, guard::KeepAliveError},
-    lock::watch::{SHORTEST_INTERVAL, Watch},
+    error::guard::KeepAliveError,
+    lock::{
+        owned::Owned,
+        watch::{SHORTEST_INTERVAL, Watch, watch_guard},
+    },
     name::{LockName, names::Names},
     section::{ask::ping, kill::kill_own},
     session::ConnectionId,
@@ -37,7 +41,7 @@ use crate::{
 /// Returned by [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive). The connection can't be used until
 /// [`into_guard`](Self::into_guard) returns the guard.
 ///
-/// A ping asks whether the session holds the lock: one round trip for each name. If `KILL QUERY` strikes it, it is sent again.
+/// A ping asks whether the session holds the lock: one round trip for each name. If `KILL QUERY` interrupts it, it is sent again.
 ///
 /// # When the lock is lost
 ///
@@ -65,15 +69,8 @@ pub struct WatchedGuard<G> {
 }
 
 /// A guard that can be watched.
-pub(crate) trait Watchable: Send + Sized + 'static {
-    fn watched_locks(&self) -> (Names, ConnectionId);
-
-    fn longest_idle_time(&mut self) -> impl Future<Output = QueryResult<Duration>> + Send;
-
-    fn still_holds(&mut self) -> impl Future<Output = Result<bool, NamedLockError>> + Send;
-
-    /// Makes sure that the release returns `Lost`, although the session may live.
-    fn kill(&mut self) -> impl Future<Output = ()> + Send;
+pub(crate) trait Watchable: DerefMut<Target: AnyOwnedConnection> + Send + Sized + 'static {
+    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>>;
 }
 
 /// Moves the guard into a task that pings it.
@@ -81,21 +78,9 @@ pub(crate) async fn keep_alive<G: Watchable>(
     mut guard: G,
     interval: Duration,
 ) -> Result<WatchedGuard<G>, KeepAliveError<G>> {
-    if interval.is_zero() {
-        return Err(KeepAliveError::InvalidInterval { guard: guard.into(), interval, longest: None });
-    }
-    let start = Instant::now();
-    let longest = match guard.longest_idle_time().await {
-        Ok(longest) if interval < longest => longest,
-        Ok(longest) => {
-            let (guard, longest) = (guard.into(), Some(longest));
-            return Err(KeepAliveError::InvalidInterval { guard, interval, longest });
-        }
-        Err(source) => return Err(KeepAliveError::Database { guard: guard.into(), source }),
-    };
-    let (names, connection_id) = guard.watched_locks();
-    let watch = Watch::new(start, longest, format!("{names} on connection {connection_id}"));
-    let (watch, loss) = (Arc::new(watch), Arc::new(Notify::new()));
+    let (names, connection_id) = (guard.held_lock().locks().clone(), guard.held_lock().session());
+    let (guard, watch) = watch_guard::<Nonblocking, _, G>(guard, interval, &names, connection_id).await?;
+    let loss = Arc::new(Notify::new());
     let notified = loss.clone();
     watch.on_loss(Box::new(move || notified.notify_waiters()));
     let (stops, stopped) = oneshot::channel();
@@ -127,13 +112,13 @@ async fn ping_until_stopped<G: Watchable>(
     if !is_stopped {
         let _ = stopped.await;
     }
-    guard.kill().await;
+    guard.held_lock().kill().await;
     guard
 }
 
 async fn is_heard<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
     let sent = watch.elapsed();
-    watch.is_answered(sent, guard.still_holds().await)
+    watch.is_answered(sent, guard.held_lock().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {
@@ -245,7 +230,7 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
         if !watch.is_answered(sent, finished(pinged, answer)) {
             watch.lose();
             status::mark_broken(conn);
-            // If the ping was only struck, the release could succeed, although the loss was reported.
+            // If the ping was only interrupted, the release could succeed, although the loss was reported.
             kill_own::<Nonblocking, C>(conn).await;
             if !is_computed {
                 computed.notified().await;

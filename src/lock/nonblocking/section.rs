@@ -5,8 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::result::QueryResult;
-
 use super::{
     cancel::{CloseOnDrop, Connection, finished, poison_on_drop},
     work::{AsyncWork, caught},
@@ -15,14 +13,7 @@ use crate::{
     driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
     error::NamedLockError,
     name::names::Names,
-    section::{
-        acquire::Request,
-        ask::{describe_holder, longest_idle_time},
-        hold::Hold,
-        kill::kill_own,
-        log_line,
-        outcome::Section,
-    },
+    section::{acquire::Request, ask::describe_holder, hold::Hold, kill::kill_own, log_line, outcome::Section},
     session::ConnectionId,
 };
 
@@ -145,11 +136,6 @@ impl<P: Connection> HeldLock<P> {
         let mut conn = poison_on_drop(&mut *conn.conn);
         let holds = hold.still_holds::<Nonblocking, _>(&mut **conn).await;
         Ok(finished(conn, holds)?)
-    }
-
-    /// How long the server lets this session be idle.
-    pub(crate) async fn longest_idle_time(&mut self) -> QueryResult<Duration> {
-        longest_idle_time::<Nonblocking, _>(self.conn()).await
     }
 
     /// Kills the session, so that its release returns `Lost`.

@@ -1,4 +1,4 @@
-//! A transaction whose rollback may be struck.
+//! A transaction whose rollback may be interrupted.
 
 use diesel::result::{Error, QueryResult};
 use diesel_async::TransactionManager;
@@ -13,7 +13,7 @@ use crate::{
     section::ask::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that `KILL QUERY` has struck, and
+/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that `KILL QUERY` has interrupted, and
 /// treats the connection as broken.
 ///
 /// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and an answer may be outstanding.

@@ -19,9 +19,9 @@ use crate::{
     statement::backend::FromRow,
 };
 
-/// Asks, and repeats the question if `KILL QUERY` may have struck it.
+/// Sends a query, and retries it if `KILL QUERY` may have interrupted it.
 ///
-/// A struck question must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat a struck subquery as empty, and
+/// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an interrupted subquery as empty, and
 /// answer 0 without an error.
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
@@ -31,7 +31,7 @@ where
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql_query(query)).await)
 }
 
-/// Asks a question that only an account with this privilege may ask.
+/// Sends a query that needs this privilege.
 pub(crate) async fn query_privileged<D, C, R>(
     conn: &mut C,
     privilege: Privilege,
@@ -134,7 +134,7 @@ impl Version {
     }
 }
 
-/// To be asked before questions whose answers may have many rows.
+/// To be asked before queries whose answers may have many rows.
 ///
 /// # Errors
 ///

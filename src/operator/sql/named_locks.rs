@@ -82,7 +82,7 @@ async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, Opera
         WHERE l.OBJECT_TYPE = 'USER LEVEL LOCK'
         ORDER BY p.TIME_MS DESC";
 
-    // Without the privilege, the process list returns no error, but only this account's own sessions. This question returns an error.
+    // Without the privilege, the process list returns no error, but only this account's own sessions. This query returns an error.
     query_privileged::<D, C, Count>(
         conn,
         Privilege::Process,

@@ -131,7 +131,7 @@ where
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the question for it.
+    /// server does not answer the query for it.
     ///
     /// # Panics
     ///

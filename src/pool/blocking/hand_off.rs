@@ -158,10 +158,10 @@ where
         let Self { held_lock, turn, count, confirmations, .. } = self;
         let (Owned(conn), section, hold) = held_lock.keep(value);
         let count = count.longer();
-        match turn.expect(HAS_TURN).pass(Held { conn, hold, count, confirmations }.into_baton()) {
+        match turn.expect(HAS_TURN).pass(Held { conn, hold, count, confirmations }.into_hand_off()) {
             Ok(()) => (section, Some(count.hand_offs)),
-            Err((turn, baton)) => {
-                drop(baton);
+            Err((turn, hand_off)) => {
+                drop(hand_off);
                 drop(turn);
                 (section, None)
             }
@@ -187,7 +187,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    pub(super) fn into_baton(self) -> HandOff<M> {
+    pub(super) fn into_hand_off(self) -> HandOff<M> {
         scopeguard::guard(self, |held| {
             let Self { mut conn, hold, confirmations, .. } = held;
             confirmations.iter().for_each(PendingConfirmations::expect_release);
@@ -206,7 +206,7 @@ pub(super) struct Holder {
 pub(super) type PendingConfirmations = Group<Holder>;
 
 /// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it asks by itself.
-const PATIENCE: Duration = Duration::from_millis(5);
+const MAX_UNCONFIRMED_TIME: Duration = Duration::from_millis(5);
 /// After this, it asks again, if no connection was idle, or the answer decided nothing.
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// One answer for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
@@ -214,7 +214,7 @@ const MAX_UNCONFIRMED: u32 = 7;
 
 /// Whether a section that took this long can be handed off before its proof.
 pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> bool {
-    held < PATIENCE && confirmations.unproven() < MAX_UNCONFIRMED
+    held < MAX_UNCONFIRMED_TIME && confirmations.unproven() < MAX_UNCONFIRMED
 }
 
 /// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind it, because any session
@@ -229,7 +229,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     let Holder { session, server } = member.holder();
-    let mut pause = PATIENCE;
+    let mut pause = MAX_UNCONFIRMED_TIME;
     loop {
         match member.wait(Some(Instant::now() + pause)) {
             Some(true) => return None,

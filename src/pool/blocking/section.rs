@@ -14,7 +14,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
-    pool::protocol::{HandOffCount, Waited, timed_out_in_queue},
+    pool::protocol::{HandOffCount, Waited, checkout_limit, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
     section::{acquire::Request, outcome::Section},
 };
@@ -59,7 +59,7 @@ where
     pub(super) fn enter(mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
-            self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_not_begun(names, error))?;
+            self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_failure(names, error))?;
         let (pooled, ()) = pooled.run(|held_lock| hand_offs.report_waited(names, held_lock.waited(), self.spent));
         Ok(pooled)
     }
@@ -67,15 +67,15 @@ where
     fn wait_and_begin(&mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (first, others) = self.lock.names().split_first().expect("a lock has a name");
         let hands_off = self.options.hand_offs.are_for(self.lock, &self.request);
-        let takes_baton = hands_off && (may_be_unproven || !self.options.hand_offs.group_confirmation);
-        let (turn, baton) = match self.request.is_in_line() {
-            true => self.wait_for_turn(first, takes_baton).map(|(turn, baton)| (Some(turn), baton))?,
+        let takes_hand_off = hands_off && (may_be_unproven || !self.options.hand_offs.group_confirmation);
+        let (turn, hand_off) = match self.request.is_in_line() {
+            true => self.wait_for_turn(first, takes_hand_off).map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
         let turn_of = |name| self.wait_for_turn(name, false).map(|(turn, _)| turn);
         let other_turns = others.iter().map(turn_of).collect::<Result<Vec<_>, _>>()?;
         self.spent.in_queue = self.request.deadline.elapsed();
-        let (held_lock, count, confirmations) = match baton.map(ScopeGuard::into_inner) {
+        let (held_lock, count, confirmations) = match hand_off.map(ScopeGuard::into_inner) {
             Some(Held { conn, hold, count, confirmations }) => {
                 (section::resume(Owned(conn), hold, self.spent.in_queue), count, confirmations)
             }
@@ -90,10 +90,10 @@ where
     fn wait_for_turn(
         &self,
         name: &LockName,
-        takes_baton: bool,
+        takes_hand_off: bool,
     ) -> Result<(Turn<M>, Option<HandOff<M>>), NamedLockError> {
         let deadline = self.request.deadline;
-        self.queue.enter(name, deadline.instant(), takes_baton).map_err(|no_turn| match no_turn {
+        self.queue.enter(name, deadline.instant(), takes_hand_off).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
             NoTurn::Circle if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
             // A section that does not wait is in no circle.
@@ -102,9 +102,7 @@ where
     }
 
     fn checkout_limit(&self) -> Duration {
-        let (usual, deadline) = (self.options.pool.connection_timeout(), self.request.deadline);
-        // A section that does not wait for the lock still needs a connection.
-        if deadline.waits() { deadline.at_most(usual) } else { usual }
+        checkout_limit(self.request.deadline, self.options.pool.connection_timeout())
     }
 
     fn check_out(&mut self) -> Result<PooledConnection<M>, NamedLockError> {
@@ -118,12 +116,7 @@ where
             conn => conn.map_err(Box::from),
         };
         self.spent.in_checkout += asked.elapsed();
-        conn.map_err(|source| NamedLockError::NoConnection {
-            name: self.lock.names()[0].clone(),
-            waited: deadline.elapsed(),
-            in_queue: self.spent.in_queue,
-            source,
-        })
+        conn.map_err(|source| self.spent.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was restarted.

@@ -6,18 +6,22 @@ use std::{
     time::Duration,
 };
 
-use diesel::{mysql::Mysql, result::QueryResult};
+use diesel::mysql::Mysql;
 
 use super::{NamedLockPool, connection_pool::ConnectionPool, hand_off::PooledLock, section::PooledSection};
 use crate::{
     error::{NamedLockError, guard::KeepAliveError},
-    lock::nonblocking::{
-        NamedLock,
-        keep_alive::{self, Watchable, WatchedGuard},
-        transaction::transaction,
-        work::AsyncWork,
+    lock::{
+        nonblocking::{
+            NamedLock,
+            keep_alive::{self, Watchable, WatchedGuard},
+            section::HeldLock,
+            transaction::transaction,
+            work::AsyncWork,
+        },
+        owned::Owned,
     },
-    name::{LockName, names::Names},
+    name::LockName,
     session::ConnectionId,
     statement::backend::NamedLockBackend,
 };
@@ -97,7 +101,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the question for it.
+    /// server does not answer the query for it.
     ///
     /// # Panics
     ///
@@ -120,20 +124,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Watchable for PooledGuard<P, DB> {
-    fn watched_locks(&self) -> (Names, ConnectionId) {
-        (self.pooled.held_lock.locks().clone(), self.pooled.held_lock.session())
-    }
-
-    async fn longest_idle_time(&mut self) -> QueryResult<Duration> {
-        self.pooled.held_lock.longest_idle_time().await
-    }
-
-    async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.pooled.held_lock.still_holds().await
-    }
-
-    async fn kill(&mut self) {
-        self.pooled.held_lock.kill().await;
+    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>> {
+        &mut self.pooled.held_lock
     }
 }
 

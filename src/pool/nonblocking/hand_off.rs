@@ -45,7 +45,7 @@ pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure has dropped may have
-    /// left the connection out of step.
+    /// left the connection out of sync.
     pub(super) async fn release_or_hand_off<T>(
         mut self,
         hand_offs: &HandOffs,
@@ -102,8 +102,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
                 kill_on_drop.disarm();
                 (section, Some(count.hand_offs))
             }
-            Err((turn, baton)) => {
-                if !release_kept(baton.armed).await {
+            Err((turn, hand_off)) => {
+                if !release_kept(hand_off.armed).await {
                     kill_on_drop.disarm();
                 }
                 drop(kill_on_drop);

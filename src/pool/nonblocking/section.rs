@@ -28,7 +28,7 @@ use crate::{
         owned::Owned,
     },
     name::LockName,
-    pool::protocol::{HandOffCount, HandOffs, Waited, timed_out_in_queue},
+    pool::protocol::{HandOffCount, HandOffs, Waited, checkout_limit, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
     statement::backend::NamedLockBackend,
@@ -79,15 +79,15 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     pub(super) async fn enter(mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
-        let pooled = pooled.inspect_err(|error| hand_offs.report_not_begun(names, error))?;
+        let pooled = pooled.inspect_err(|error| hand_offs.report_failure(names, error))?;
         hand_offs.report_waited(names, pooled.held_lock.waited(), self.spent);
         Ok(pooled)
     }
 
     async fn wait_and_begin(&mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
         let hands_off = self.shared.hand_offs.are_for(&self.lock, &self.request);
-        let (turn, baton) = match self.request.is_in_line() {
-            true => self.wait_for_turn(0, hands_off).await.map(|(turn, baton)| (Some(turn), baton))?,
+        let (turn, hand_off) = match self.request.is_in_line() {
+            true => self.wait_for_turn(0, hands_off).await.map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
         let mut other_turns = Vec::new();
@@ -96,7 +96,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         }
         self.spent.in_queue = self.request.deadline.elapsed();
         let mut turns = (turn, other_turns);
-        let (held_lock, count) = match baton {
+        let (held_lock, count) = match hand_off {
             Some(HandOff { armed, count }) => (HeldLock::resume(armed, self.spent.in_queue), count),
             None => (self.begin(&mut turns).await?, HandOffCount::new()),
         };
@@ -111,30 +111,22 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     async fn wait_for_turn(
         &self,
         index: usize,
-        takes_baton: bool,
+        takes_hand_off: bool,
     ) -> Result<(Turn<P, DB>, Option<HandOff<P, DB>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
-        let turn = tasks::enter(&self.shared.queue, name, deadline, takes_baton).await;
+        let turn = tasks::enter(&self.shared.queue, name, deadline, takes_hand_off).await;
         // Without the lock, a turn that comes when the time is up is of no use.
-        let turn = turn.filter(|(_, baton)| baton.is_some() || !deadline.has_expired());
+        let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_expired());
         turn.ok_or_else(|| timed_out_in_queue(name, deadline, self.shared.queue.holder(name)))
     }
 
-    /// A section that does not wait for the lock still needs a connection, and waits for it as long as its pool does.
     async fn check_out(&mut self) -> Result<P::Connection, NamedLockError> {
         let deadline = self.request.deadline;
-        let limit = if deadline.waits() { deadline.at_most(Duration::MAX) } else { Duration::MAX };
         let asked = Instant::now();
-        let conn = timeout(limit, self.shared.pool.get()).await;
+        let conn = timeout(checkout_limit(deadline, Duration::MAX), self.shared.pool.get()).await;
         self.spent.in_checkout += asked.elapsed();
-        conn.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into())).map_err(|source| {
-            NamedLockError::NoConnection {
-                name: self.lock.names()[0].clone(),
-                waited: deadline.elapsed(),
-                in_queue: self.spent.in_queue,
-                source,
-            }
-        })
+        let conn = conn.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+        conn.map_err(|source| self.spent.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
