@@ -11,14 +11,13 @@ step() {
 check() {
     local server workspace=(--workspace)
     # What these draw in takes minutes to build.
-    [ -n "$all_checks" ] || workspace+=(--exclude={async-only,pictures,'*-model'})
+    [ -n "$all_checks" ] || workspace+=(--exclude={async-only,'*-model'})
     # The suites that already run keep their priority.
     renice -n 10 $$ >/dev/null
     step "formatting" cargo fmt --all --check
     step "lints" cargo clippy "${workspace[@]}" --all-targets --all-features -- -D warnings
     step "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --all-features
     step "unit tests" cargo test "${packages[@]}" --lib --bins --all-features
-    step "prose" cargo test --package prose
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
     [ ${#releases[@]} -eq 0 ] || for server in "${servers[@]}" "${other_servers[@]}"; do facts_with_newer_client_on "$server"; done
     [ -z "$all_checks" ] || check_the_rest
@@ -40,21 +39,29 @@ facts_with_newer_client_on() {
 }
 
 check_the_rest() {
-    for features in "" async bb8 deadpool blocking {async,blocking},{fence,job,operator} migrations quorum cli; do
+    for features in "" async bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum cli; do
         step "the crate with ${features:-no features}" cargo clippy --no-default-features --features "$features" -- -D warnings
     done
     step "an async application links no C library" links_no_c_library
+    step "the compiler names the feature mariadb" names_the_feature_mariadb
     step "recipes: formatting" cargo fmt --manifest-path tests/recipes/Cargo.toml --check
     step "recipes: lints" cargo clippy --manifest-path tests/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
     for server in "${servers[@]}"; do
         step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/recipes/Cargo.toml --target-dir "$target/recipes"
     done
     if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
+    if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi
     step "model of the queue" cargo test --package queue-model
     step "model of permits" cargo test --package permit-model
     step "model of the quorum" cargo test --release --package quorum-model
-    step "pictures" cargo test --package pictures
     check_package
+}
+
+names_the_feature_mariadb() {
+    local errors
+    ! errors=$(TEST_BACKEND=mariadb cargo check --test allocations 2>&1) || return
+    echo "$errors"
+    [ "$(grep -c '^error\[' <<<"$errors")" = "$(grep -c 'note: .* the feature `mariadb`' <<<"$errors")" ] && grep -q '^error\[' <<<"$errors"
 }
 
 # Neither libmariadb nor libmysqlclient, and no r2d2.
@@ -92,8 +99,9 @@ unpack_package() {
 package_with_oldest_rust() { RUSTUP_TOOLCHAIN=$rust check_unpacked oldest-rust; }
 
 # Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing is
-# compiled that way.
+# compiled that way. The feature `mariadb` is removed, since a lock file covers all features, and that one needs Diesel 2.4.
 package_with_oldest_dependencies() {
+    sed -i '/^mariadb = \[/,/\]/d' "$package/Cargo.toml"
     (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies
 }
 

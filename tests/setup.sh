@@ -153,7 +153,7 @@ need_tool() {
     ! has "$1" || return 0
     say "installing $1 into $folder"
     if [ $# -gt 1 ]; then shift; elif from_conda "$folder" "$1" >/dev/null 2>&1; then return; fi
-    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked --root "$folder" "$@"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked --root "$folder" "${@/#typos/typos-cli}"
 }
 
 # Another release of MariaDB than the system's, `mariadb-10.5` or `mariadb-11.8`: unpacked into a folder, as MySQL is.

@@ -35,7 +35,7 @@ plan() {
     if [ "$server" != given ]; then
         title=$("$target/debug/test-server" "$server") || fail "the server $server doesn't start"
         # Its first line begins with the product and the version.
-        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}
+        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}
     fi
     for suite in "${@:3}"; do planned+=("$server|$title|$suite|$options"); done
 }
@@ -82,7 +82,7 @@ finish_suites() {
 run_suite() {
     local server title suite options log passed failed status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
-    log=$logs/$server${client:+-$client}-$suite.log
+    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
     # shellcheck disable=SC2086 # The options are words.
     TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} "$(sed -n "s/^$suite //p" "$logs/programs")" \

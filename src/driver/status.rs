@@ -30,9 +30,10 @@ use crate::statement::backend::NamedLockBackend;
 /// It implies the backend `Mysql`, so such a function can send its own queries. For `MariadbConnection`, write `NamedLockConnection<Mariadb>`,
 /// and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a blocking Diesel connection with the backend `{DB}`",
+    message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",
-    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)"
+    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)",
+    note = "for `MariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
 )]
 pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: LoadConnection<Backend = DB> {}
 

@@ -314,7 +314,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     }
 }
 
-impl<C: AnyConnection + MigrationHarness<C::Backend> + 'static> MigrationExt<C::Backend> for C {}
+impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + 'static> MigrationExt<DB> for C {}
 
 /// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
 ///

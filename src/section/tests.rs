@@ -339,7 +339,7 @@ fn strikes_beyond_every_bound_cost_the_session_but_not_the_promise() {
 }
 
 #[test]
-fn a_proxys_second_session_that_can_not_be_killed_is_reported() {
+fn the_second_session_of_a_proxy_that_can_not_be_killed_is_reported() {
     let told = |names, proxied, is_told: fn(&Ended) -> bool| {
         let case = Case { names, proxied: Some(proxied), ..PLAIN };
         explore(Plays::Anything, 0, |play| {

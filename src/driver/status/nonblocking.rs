@@ -28,9 +28,10 @@ use crate::statement::backend::NamedLockBackend;
 /// It implies the backend `Mysql`, so such a function can send its own queries. For `AsyncMariadbConnection`, write `NamedLockConnection<Mariadb>`,
 /// and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a connection of `diesel-async` with the backend `{DB}`",
+    message = "`{Self}` is not a connection of `diesel-async` that supports named locks",
     note = "pass a connection from `pool.get().await?`, not the pool itself",
-    note = "for a blocking connection, use `diesel_named_lock::NamedLockExt`"
+    note = "for a blocking connection, use `diesel_named_lock::NamedLockExt`",
+    note = "for `AsyncMariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
 )]
 pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: AsyncConnection<Backend = DB> {}
 

@@ -8,7 +8,7 @@ use super::keep_alive;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{AnyConnection, NamedLockConnection},
+        status::NamedLockConnection,
     },
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
@@ -229,4 +229,4 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     }
 }
 
-impl<C: AnyConnection> NamedLockExt<C::Backend> for C {}
+impl<DB: NamedLockBackend, C: NamedLockConnection<DB>> NamedLockExt<DB> for C {}

@@ -11,10 +11,7 @@ use super::{
     work::AsyncWork,
 };
 use crate::{
-    driver::{
-        nonblocking::Nonblocking,
-        status::nonblocking::{AnyConnection, NamedLockConnection},
-    },
+    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
@@ -182,4 +179,4 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     }
 }
 
-impl<C: AnyConnection> NamedLockExt<C::Backend> for C {}
+impl<DB: NamedLockBackend, C: NamedLockConnection<DB>> NamedLockExt<DB> for C {}
