@@ -1,6 +1,7 @@
 //! `init`.
 
-use testkit::{database::database, formats::*};
+use diesel::connection::SimpleConnection;
+use testkit::{database::database, formats::*, world::server};
 
 use crate::stage;
 
@@ -32,4 +33,50 @@ fn its_sql_upgrades_the_old_format_that_doctor_reports() {
             assert_eq!(stored_rows(&database), before);
         }
     }
+}
+
+#[test]
+fn it_upgrades_the_tables_of_each_release_itself() {
+    for database in RELEASES.map(database_of) {
+        let tool = |arguments: &[&str]| stage::finish(stage::tool_at(&database.url, arguments));
+        let (job, before) = (["run", &database.name, "--once-per", "1d", "--fenced", "true"], stored_rows(&database));
+        stage::assert_one_sentence(&tool(&job).stderr, "run `named-lock init --apply`");
+        for _ in 0..2 {
+            assert_eq!(tool(&["init", "--apply"]).status, 0);
+            assert_eq!(stored_rows(&database), before);
+        }
+        assert_eq!(tool(&job).status, 0);
+    }
+}
+
+#[test]
+fn an_upgrade_that_fails_is_reported() {
+    let database = database_of(FIRST_RELEASE);
+    let mut reader = database.connect();
+    reader.batch_execute("BEGIN; DELETE FROM named_lock_ledger").unwrap();
+    let blocked = stage::finish(stage::tool_at(&database.url, &["init", "--apply"]));
+    assert_eq!(blocked.status, 69);
+    stage::assert_one_sentence(&blocked.stderr, "can't be created or upgraded: Lock wait timeout");
+    let no_database = server().tcp_url().trim_end_matches("test");
+    assert_eq!(stage::finish(stage::tool_at(no_database, &["init", "--apply"])).status, 64);
+}
+
+#[cfg(feature = "migrations")]
+#[test]
+fn it_waits_for_an_application_s_migrations_which_also_work_after_it() {
+    use diesel_migrations::MigrationHarness;
+    use diesel_named_lock::migration::{MIGRATIONS, database_lock};
+    use testkit::{database::database_named, program::Program, world::*};
+
+    let database = database_named(fresh("Shop"));
+    let mut conn = database.connect();
+    let migrating = database_lock(&mut conn).unwrap().acquire(database.connect()).unwrap();
+    let hosts = [(); 2].map(|()| Program::start(&mut stage::tool_at(&database.url, &["init", "--apply"])));
+    let waiters =
+        format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock' AND DB = DATABASE()", process_list());
+    wait_until("both hosts to wait", || number(&mut conn, &waiters) == Some(2));
+    drop(migrating);
+    assert_eq!(hosts.map(|mut host| host.status()), [0; 2]);
+    assert!(database.has_table("named_lock_ledger") && conn.applied_migrations().unwrap().is_empty());
+    conn.run_pending_migrations(MIGRATIONS).unwrap();
 }

@@ -10,6 +10,8 @@ use testkit::{
     world::{connect, is_mysql, server},
 };
 
+pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/scripts");
+
 pub const SUBCOMMANDS: [&str; 11] =
     ["run", "list", "top", "doctor", "break", "holder", "quorum", "jobs", "init", "man", "completions"];
 
@@ -48,7 +50,7 @@ fn program(name: &str) -> Command {
     let path = format!("{}:{}", built.display(), env::var("PATH").expect("a PATH"));
     // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
     let mut command = Command::new("env");
-    command.args(["--default-signal", name]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/scripts"));
+    command.args(["--default-signal", name]).current_dir(SCRIPTS);
     command.envs([("PATH", &*path), ("SHELL", "/bin/sh"), ("DATABASE_URL", server().url())]);
     command
 }

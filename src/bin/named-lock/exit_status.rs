@@ -57,6 +57,12 @@ Exit status, as monitors want it:
    2  CRITICAL: locks may not be exclusive here
    3  UNKNOWN: the server can't be reached, or the command line is wrong";
 
+pub const OF_JOBS: &str = "\
+Exit status with --success-within, as monitors want it:
+   0  OK: the job has succeeded within that time
+   2  CRITICAL: it has not, or it has never run
+   3  UNKNOWN: the ledger can't be read, or the command line is wrong";
+
 pub const OF_HOLDER: &str = "\
 Exit status:
    0  it is held

@@ -1,6 +1,8 @@
-//! Why the program ends without having done what was asked.
+//! Why the program ends without having done what was asked. It rewords those errors of the library that give advice for Rust code.
 
 use std::fmt::Display;
+
+use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{exit_status, output::complain};
 
@@ -12,17 +14,45 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Prints the message, and returns the exit status.
-    pub fn report(self) -> u8 {
-        complain(self.text);
-        self.status
-    }
-
     pub fn usage(text: impl Display) -> Self {
         Self { status: exit_status::USAGE, text: text.to_string() }
     }
 
     pub fn unavailable(text: impl Display) -> Self {
         Self { status: exit_status::UNAVAILABLE, text: text.to_string() }
+    }
+
+    pub fn disconnected(name: &LockName) -> Self {
+        Self::unavailable(format!("the connection to the server broke while waiting for `{name}`: nothing has run"))
+    }
+
+    /// Prints the message, and returns the exit status.
+    pub fn report(self) -> u8 {
+        complain(self.text);
+        self.status
+    }
+}
+
+impl From<NamedLockError> for Failure {
+    fn from(error: NamedLockError) -> Self {
+        let status = match &error {
+            NamedLockError::Broken { name, .. } => return Self::disconnected(name),
+            NamedLockError::Timeout { .. } => exit_status::NOT_ACQUIRED,
+            _ => exit_status::UNAVAILABLE,
+        };
+        Self { status, text: error.to_string() }
+    }
+}
+
+impl From<JobError> for Failure {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Lock(error) => error.into(),
+            JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
+            JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(
+                "job `{job}` needs a database with an up-to-date table `named_lock_ledger`: run `named-lock init --apply`"
+            )),
+            error => Self::unavailable(error),
+        }
     }
 }

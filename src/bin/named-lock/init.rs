@@ -1,6 +1,11 @@
 //! `init`.
 
-use crate::{exit_status, failure::Failure, options::Init, output::print};
+use std::time::Duration;
+
+use diesel_async::SimpleAsyncConnection;
+use diesel_named_lock::{LockName, nonblocking::NamedLock};
+
+use crate::{exit_status, failure::Failure, options::Init, output::print, server::Address};
 
 const FENCE: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 const FENCE_UPGRADE: &str =
@@ -9,11 +14,30 @@ const JOBS: &str = include_str!("../../../migrations/00000000000002-namedlock_cr
 const JOBS_UPGRADE: &str =
     include_str!("../../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql");
 
-pub fn init(options: &Init) -> Result<u8, Failure> {
+const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
+
+pub async fn init(options: &Init) -> Result<u8, Failure> {
     let all = !options.fence && !options.jobs;
     let tables =
         [(options.fence, FENCE), (options.jobs, JOBS), (options.fence, FENCE_UPGRADE), (options.jobs, JOBS_UPGRADE)];
     let wanted: Vec<_> = tables.into_iter().filter(|(wanted, _)| all || *wanted).map(|(_, sql)| sql).collect();
-    print(wanted.join("\n"))?;
+    match options.apply {
+        true => apply(&options.server.address()?, wanted.join("\n")).await?,
+        false => print(wanted.join("\n"))?,
+    }
     Ok(exit_status::OK)
+}
+
+/// Records nothing in Diesel's table of migrations, where unknown versions would break an application's `diesel migration redo --all`.
+/// An application that ships these migrations repeats them without effect, and records them itself.
+async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
+    let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
+    // This is `migration::database_lock`, which exists only for blocking connections.
+    let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{}", database.to_lowercase())))?;
+    let failed =
+        |error| Failure::unavailable(format!("the tables in `{database}` can't be created or upgraded: {error}"));
+    let mut conn = address.connect().await?;
+    let lock = lock.timeout(LOCK_TIMEOUT).idle_limit(IDLE_LIMIT);
+    lock.run(&mut conn, async |conn| conn.batch_execute(&sql).await.map_err(failed)).await
 }

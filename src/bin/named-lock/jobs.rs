@@ -1,48 +1,103 @@
 //! `jobs`.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use diesel_named_lock::nonblocking::job::{JobState, LedgerEntry, LedgerError, read_ledger};
+use diesel_named_lock::{
+    LockName,
+    nonblocking::job::{JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger, server_time},
+};
+use humantime::format_duration;
+use serde_json::{Value, json};
 
 use crate::{
     exit_status,
     failure::Failure,
+    options::Jobs,
     output::{one_line, print},
     server::Server,
     table::table,
 };
 
+/// `run` records a failure as this text and a number.
+pub const EXIT_STATUS: &str = "exit status ";
+
 const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
 
-pub async fn jobs(server: &Server) -> Result<u8, Failure> {
-    let mut conn = server.address()?.connect().await?;
-    let entries = read_ledger(&mut conn).await.map_err(|error| match error {
+pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
+    if let (Some(name), Some(limit)) = (&options.name, options.success_within) {
+        let checked = check(&options.server, name, limit).await;
+        let (status, text) = checked.unwrap_or_else(|failure| (exit_status::UNKNOWN, format!("UNKNOWN: {failure}")));
+        return print(format!("{}\n", one_line(&text))).map(|()| status);
+    }
+    let mut conn = options.server.address()?.connect().await?;
+    let mut entries = read_ledger(&mut conn).await.map_err(|error| match error {
         LedgerError::NoTable { .. } => Failure::unavailable(format!("{error} (`named-lock init --jobs` prints it)")),
         error => Failure::unavailable(error),
     })?;
-    match entries.is_empty() {
-        true => print("no job has run\n")?,
-        false => print(table(HEADER, &entries.iter().map(row).collect::<Vec<_>>()))?,
-    }
+    entries.retain(|entry| options.name.as_ref().is_none_or(|name| entry.job == name.as_str()));
+    print(match options.json {
+        true => format!("{:#}\n", json!({ "jobs": entries.iter().map(to_json).collect::<Value>() })),
+        false if entries.is_empty() => "no job has run\n".to_owned(),
+        false => table(HEADER, &entries.iter().map(row).collect::<Vec<_>>()),
+    })?;
     Ok(exit_status::OK)
 }
 
-fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
-    let (ended, state) = match &status.state {
-        JobState::Running => (None, "running".to_owned()),
-        JobState::Abandoned => (None, "abandoned".to_owned()),
-        JobState::Succeeded { ended, .. } => (Some(ended), "succeeded".to_owned()),
-        JobState::Failed { ended, error, .. } => (Some(ended), format!("failed: {}", one_line(error))),
-        other => (None, format!("{other:?}")),
+/// Returns the exit status and the line for a monitor.
+async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
+    let mut conn = server.address()?.connect().await?;
+    let last = SingletonJob::new(name)?.status(&mut conn).await?;
+    let Some((success, failures)) = last.and_then(|last| Some((last.last_success?, last.failures))) else {
+        return Ok((exit_status::CRITICAL, format!("CRITICAL: job `{name}` has no recorded success")));
     };
+    let age = server_time(&mut conn).await.map_err(Failure::unavailable)?.duration_since(success).unwrap_or_default();
+    let (status, word) = if age <= limit { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
+    let age = format_duration(Duration::from_secs(age.as_secs()));
+    Ok((status, format!("{word}: job `{name}` last succeeded {age} ago; failures since: {failures}")))
+}
+
+/// Returns the state's name, the end of the run, and its error.
+fn describe(state: &JobState) -> (&'static str, Option<SystemTime>, Option<&str>) {
+    match state {
+        JobState::Running => ("running", None, None),
+        JobState::Abandoned => ("abandoned", None, None),
+        JobState::Succeeded { ended, .. } => ("succeeded", Some(*ended), None),
+        JobState::Failed { ended, error, .. } => ("failed", Some(*ended), Some(error)),
+        _ => ("unknown", None, None),
+    }
+}
+
+fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
+    let (state, ended, error) = describe(&status.state);
+    let exit_status =
+        error.map_or(ended.map(|_| exit_status::OK), |error| error.strip_prefix(EXIT_STATUS)?.parse().ok());
+    json!({
+        "job": job,
+        "key": key,
+        "runs": status.runs,
+        "state": state,
+        "started": time(status.started),
+        "ended": ended.map(time),
+        "error": error,
+        "exit_status": exit_status,
+        "host": status.host,
+        "process_id": status.process_id,
+        "connection_id": status.connection_id.get(),
+        "last_success": status.last_success.map(time),
+        "failures": status.failures,
+    })
+}
+
+fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
+    let (state, ended, error) = describe(&status.state);
     [
         job.clone(),
         key.clone().unwrap_or_default(),
         status.runs.to_string(),
         time(status.started),
-        ended.map_or_else(String::new, |ended| took(status.started, *ended)),
+        ended.map_or_else(String::new, |ended| took(status.started, ended)),
         format!("process {} on {}, connection {}", status.process_id, status.host, status.connection_id),
-        state,
+        error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))),
     ]
 }
 

@@ -53,10 +53,16 @@ fn usage(error: &clap::Error) -> u8 {
     }
     match error.use_stderr() {
         false => exit_status::OK,
-        // As a monitor understands it.
-        true if std::env::args_os().nth(1).is_some_and(|action| action == "doctor") => exit_status::UNKNOWN,
+        true if is_for_monitor() => exit_status::UNKNOWN,
         true => exit_status::USAGE,
     }
+}
+
+fn is_for_monitor() -> bool {
+    let mut arguments = std::env::args_os().skip(1);
+    let action = arguments.next().unwrap_or_default();
+    action == "doctor"
+        || (action == "jobs" && arguments.any(|word| word.to_string_lossy().starts_with("--success-within")))
 }
 
 /// The exit status, once it is done.
@@ -69,8 +75,8 @@ fn act(action: &Action) -> Result<u8, Failure> {
         Action::Break(options) => on_runtime(break_lock::break_lock(options)),
         Action::Holder(options) => on_runtime(holder::holder(options)),
         Action::Quorum(options) => on_runtime(quorum::quorum(options)),
-        Action::Jobs(server) => on_runtime(jobs::jobs(server)),
-        Action::Init(options) => init::init(options),
+        Action::Jobs(options) => on_runtime(jobs::jobs(options)),
+        Action::Init(options) => on_runtime(init::init(options)),
         Action::Man { command } => manual::man(command.as_deref()),
         Action::Completions { shell } => manual::completions(*shell),
     }

@@ -1,5 +1,7 @@
 //! The command line.
 
+use std::time::Duration;
+
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use diesel_named_lock::LockName;
@@ -9,7 +11,7 @@ use crate::{
     failure::Failure,
     run::Run,
     server::{Credentials, Node, Server, nodes},
-    values::lock_name,
+    values::{lock_name, positive_duration},
 };
 
 /// Named locks of a MySQL or MariaDB server, for the shell and for operators
@@ -45,8 +47,7 @@ pub enum Action {
     Break(Break),
     Holder(Holder),
     Quorum(Quorum),
-    /// Lists the last run of each singleton job, and of each of its keys, from the ledger in the URL's database
-    Jobs(Server),
+    Jobs(Jobs),
     Init(Init),
     /// Prints a manual page: `named-lock man run | man -l -`
     Man {
@@ -155,12 +156,36 @@ impl Quorum {
     }
 }
 
-/// Prints the SQL that makes the tables of fencing tokens and of singleton jobs: `named-lock init | mariadb shop`
+/// Lists the last run of each singleton job, and of each of its keys, from the ledger in the URL's database
+#[derive(Args)]
+#[command(after_help = exit_status::OF_JOBS)]
+pub struct Jobs {
+    /// Only this job
+    #[arg(value_parser = lock_name)]
+    pub name: Option<LockName>,
+
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+
+    /// As the check of a monitor: fail unless the job has succeeded within this time, such as 26h
+    #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
+    pub success_within: Option<Duration>,
+
+    #[command(flatten)]
+    pub server: Server,
+}
+
+/// Prints or applies the SQL that creates and upgrades the tables of fencing tokens and of singleton jobs
 ///
-/// Prints both tables unless one is asked for. No server is needed. Applications that run `diesel_named_lock::migration::MIGRATIONS` don't
-/// need it.
+/// It covers both tables unless one is asked for, and is safe to repeat. Applications that run `diesel_named_lock::migration::MIGRATIONS`
+/// don't need it.
 #[derive(Args)]
 pub struct Init {
+    /// Execute the SQL in the URL's database instead of printing it. Waits up to 5 minutes for an application that is migrating
+    #[arg(long)]
+    pub apply: bool,
+
     /// The table of the fencing tokens (`run --fenced`)
     #[arg(long)]
     pub fence: bool,
@@ -168,4 +193,7 @@ pub struct Init {
     /// The table of the jobs' runs (`jobs`)
     #[arg(long)]
     pub jobs: bool,
+
+    #[command(flatten)]
+    pub server: Server,
 }

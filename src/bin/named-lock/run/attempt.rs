@@ -1,13 +1,17 @@
 //! One attempt on one connection: acquires the locks, runs the command, and releases them.
 
-use std::io::{self, IsTerminal};
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
-    LockName, NamedLockError,
+    LockName,
     nonblocking::{
         NamedLock, NamedLockExt,
         fence::{self, FenceError},
+        job::{JobOutcome, SingletonJob},
     },
 };
 use tokio::{
@@ -19,12 +23,14 @@ use super::{
     command::{self, Variables},
     heartbeat::{Heartbeat, Ran},
     inheritance::Sockets,
+    job,
     options::Run,
     sql, waiting,
 };
 use crate::{
     exit_status,
     failure::Failure,
+    jobs::EXIT_STATUS,
     output::complain,
     server::{ANSWER_LIMIT, Address},
 };
@@ -33,13 +39,21 @@ use crate::{
 pub enum NotRun {
     /// The lock was not free in time, or the job is not due.
     Skipped(String),
+    /// The job's key has not succeeded, and nobody runs it. `-E 0` must not make that look like a success.
+    KeyNotDone(Failure),
     /// Another attempt may reach the server.
     Disconnected(Failure),
     Refused(Failure),
 }
 
 /// Returns the exit status. `start` is when the first attempt began.
-pub async fn attempt(options: &Run, lock: &NamedLock, address: &Address, start: Instant) -> Result<u8, NotRun> {
+pub async fn attempt(
+    options: &Run,
+    lock: &NamedLock,
+    job: Option<&SingletonJob>,
+    address: &Address,
+    start: Instant,
+) -> Result<u8, NotRun> {
     let before = Sockets::now();
     let conn = address.connect().await.map_err(|error| match error.is_transient {
         true => NotRun::Disconnected(error.into()),
@@ -50,11 +64,9 @@ pub async fn attempt(options: &Run, lock: &NamedLock, address: &Address, start: 
     if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
     }
-    let (conn, result) = attempt.with_lock(conn, lock).await;
-    match (attempt.ran, result) {
-        (Some(ran), result) => Ok(report(ran, result, options.name())),
-        (None, Err(failure)) => Err(diagnose(conn, failure, options.name()).await),
-        (None, Ok(())) => Err(NotRun::Disconnected(broken(options.name()))),
+    match job {
+        Some(job) => attempt.as_job(conn, job).await,
+        None => attempt.with_lock(conn, lock).await,
     }
 }
 
@@ -67,12 +79,7 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Returns the connection, too, unless the server has stopped answering.
-    async fn with_lock(
-        &mut self,
-        conn: AsyncMysqlConnection,
-        lock: &NamedLock,
-    ) -> (Option<AsyncMysqlConnection>, Result<(), Failure>) {
+    async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
         let acquire = self.timed(lock.clone()).idle_limit(self.options.idle_limit).acquire(conn);
         let acquired = match self.options.time_left(self.start) {
             Some(left) => timeout(left.saturating_add(ANSWER_LIMIT), acquire).await,
@@ -80,15 +87,41 @@ impl Attempt<'_> {
         };
         let mut guard = match acquired {
             Ok(Ok(guard)) => guard,
-            Ok(Err(failed)) => return (Some(failed.conn), Err(failed.error.into())),
-            Err(_) => return (None, Err(Failure::unavailable("the server does not answer"))),
+            Ok(Err(failed)) => return self.conclude(failed.conn, Err(failed.error.into())).await,
+            Err(_) => return Err(NotRun::Disconnected(Failure::unavailable("the server does not answer"))),
         };
         let held = guard.names()[0].clone();
-        let result = self.without_sharers(&mut guard, held, Variables::new()).await;
+        let result = self.without_sharers(&mut guard, held, job::variables(None)).await;
         match guard.release().await {
-            Ok(conn) => (Some(conn), result),
-            Err(failed) => (Some(failed.conn), Err(failed.error.into())),
+            Ok(conn) => self.conclude(conn, result).await,
+            Err(failed) => self.conclude(failed.conn, Err(failed.error.into())).await,
         }
+    }
+
+    async fn as_job(mut self, mut conn: AsyncMysqlConnection, job: &SingletonJob) -> Result<u8, NotRun> {
+        let wait = self.options.time_left(self.start).unwrap_or(Duration::MAX);
+        let job = job.clone().wait_for_lock(wait).idle_limit(self.options.idle_limit);
+        let mut has_command_failed = false;
+        let outcome = job.run_with(&mut conn, async |conn, run| {
+            self.without_sharers(conn, job.lock_name(), job::variables(Some(&run))).await?;
+            let status = self.ran.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
+            has_command_failed = status != exit_status::OK;
+            if has_command_failed { Err(Failure { status, text: format!("{EXIT_STATUS}{status}") }) } else { Ok(()) }
+        });
+        let result = match outcome.await {
+            Ok(JobOutcome::Ran(())) => Ok(()),
+            Err(_) if has_command_failed => Ok(()),
+            Err(failure) => Err(failure),
+            Ok(outcome) => {
+                let is_key_not_due =
+                    matches!(outcome, JobOutcome::NotDue { .. }) && self.options.job.once_for.is_some();
+                match if is_key_not_due { job::check_key_succeeded(&mut conn, &job).await } else { Ok(()) } {
+                    Ok(()) => return Err(NotRun::Skipped(format!("job `{}` has {outcome}", job.name()))),
+                    failed => failed,
+                }
+            }
+        };
+        self.conclude(conn, result).await
     }
 
     /// Excludes runs with `--shared`, which hold other locks on the server than the one that is `held`.
@@ -135,20 +168,27 @@ impl Attempt<'_> {
         }
     }
 
+    /// `result` is that of acquiring and releasing.
+    async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
+        let name = self.options.name();
+        if let Some(ran) = self.ran {
+            return Ok(report(ran, result, name));
+        }
+        Err(match result {
+            Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.once_for {
+                Some(_) => NotRun::KeyNotDone(failure),
+                None => NotRun::Skipped(failure.text),
+            },
+            // A server that shuts down fails a query with any of several errors. So the connection is tested instead.
+            Err(failure) if conn.still_holds(name).await.is_ok() => NotRun::Refused(failure),
+            _ => NotRun::Disconnected(Failure::disconnected(name)),
+        })
+    }
+
     fn timed(&self, lock: NamedLock) -> NamedLock {
         match self.options.time_left(self.start) {
             Some(left) => lock.timeout(left),
             None => lock.wait_forever(),
-        }
-    }
-}
-
-impl From<NamedLockError> for Failure {
-    fn from(error: NamedLockError) -> Self {
-        let status = if error.is_timeout() { exit_status::NOT_ACQUIRED } else { exit_status::UNAVAILABLE };
-        match error {
-            NamedLockError::Broken { name, .. } => broken(&name),
-            error => Self { status, text: error.to_string() },
         }
     }
 }
@@ -163,22 +203,4 @@ fn report(ran: Ran, released: Result<(), Failure>, name: &LockName) -> u8 {
     };
     complain(format!("{loss} (it ended with status {status})"));
     exit_status::LOST
-}
-
-/// A server that shuts down fails a query with any of several errors. So the connection is tested instead.
-async fn diagnose(conn: Option<AsyncMysqlConnection>, failure: Failure, name: &LockName) -> NotRun {
-    let Some(mut conn) = conn else { return NotRun::Disconnected(failure) };
-    if failure.status == exit_status::NOT_ACQUIRED {
-        return NotRun::Skipped(failure.text);
-    }
-    match conn.still_holds(name).await {
-        Ok(_) => NotRun::Refused(failure),
-        Err(_) => NotRun::Disconnected(broken(name)),
-    }
-}
-
-fn broken(name: &LockName) -> Failure {
-    Failure::unavailable(format!(
-        "the connection to the server broke while waiting for `{name}`: the command has not run"
-    ))
 }

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{command::Variables, options::Run, supervise::supervise};
-use crate::failure::Failure;
+use crate::{exit_status, failure::Failure};
 
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,6 +25,15 @@ pub struct Heartbeat {
 pub struct Ran {
     pub status: Result<u8, Failure>,
     pub is_lost: bool,
+}
+
+impl Ran {
+    pub fn exit_status(&self) -> u8 {
+        match self.status {
+            _ if self.is_lost => exit_status::LOST,
+            Ok(status) | Err(Failure { status, .. }) => status,
+        }
+    }
 }
 
 impl Heartbeat {

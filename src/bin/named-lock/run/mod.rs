@@ -5,6 +5,7 @@ mod command;
 mod descendants;
 mod heartbeat;
 mod inheritance;
+mod job;
 mod launcher;
 mod options;
 mod signals;
@@ -14,6 +15,7 @@ mod waiting;
 
 use std::time::Duration;
 
+use diesel_named_lock::nonblocking::NamedLock;
 use tokio::time::{Instant, sleep};
 
 use self::attempt::{NotRun, attempt};
@@ -24,15 +26,20 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 pub async fn run(options: &Run) -> Result<u8, Failure> {
-    let lock = options.lock()?;
+    let job = options.job.build(options.name())?;
+    let lock = match &job {
+        Some(job) => NamedLock::new(job.lock_name())?,
+        None => options.lock()?,
+    };
     let address = options.server.address()?;
     let (start, mut backoff) = (Instant::now(), FIRST_BACKOFF);
     loop {
-        let failure = match attempt(options, &lock, &address, start).await {
+        let failure = match attempt(options, &lock, job.as_ref(), &address, start).await {
             Ok(status) => return Ok(status),
             Err(NotRun::Skipped(_)) if options.is_quiet() => return Ok(options.conflict_exit_code),
             Err(NotRun::Skipped(text)) => return Err(Failure { status: options.conflict_exit_code, text }),
-            Err(NotRun::Refused(failure)) => return Err(failure),
+            Err(NotRun::KeyNotDone(failure)) if options.quiet => return Ok(failure.status),
+            Err(NotRun::KeyNotDone(failure) | NotRun::Refused(failure)) => return Err(failure),
             Err(NotRun::Disconnected(failure)) => failure,
         };
         // Without a time limit, the runs of a crontab would pile up unnoticed while the server is down.

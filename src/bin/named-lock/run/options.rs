@@ -12,7 +12,7 @@ use diesel_named_lock::{
 };
 use tokio::time::Instant;
 
-use super::command::SHELL;
+use super::{command::SHELL, job::JobOptions};
 use crate::{
     exit_status,
     failure::Failure,
@@ -112,6 +112,9 @@ pub struct Run {
     words: Vec<OsString>,
 
     #[command(flatten)]
+    pub job: JobOptions,
+
+    #[command(flatten)]
     pub server: Server,
 }
 
@@ -163,7 +166,7 @@ impl Run {
 
     /// Returns the second lock of an exclusive run. A name that is too long to be shared needs none.
     pub fn lock_against_sharers(&self) -> Option<NamedLock> {
-        let is_exclusive = self.permits.is_none() && !self.shared;
+        let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key;
         SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive())
     }
 

@@ -74,6 +74,10 @@ impl Address {
         Ok(Self { opts, tls, shown })
     }
 
+    pub fn database(&self) -> Option<String> {
+        Opts::from(self.opts.clone()).db_name().map(str::to_owned)
+    }
+
     /// `None`: that of the URL, if there is one.
     pub(super) fn with_any_password(self, password: Option<String>) -> Self {
         match password {

@@ -1,0 +1,59 @@
+//! The command lines with which docs/cli.md opens.
+
+use std::{fs, os::unix::fs::symlink};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+use testkit::{database::database, program::Program, world::*};
+
+use crate::stage::*;
+
+/// Returns the rest of the line that begins with `prefix`, and the folder that replaces `/srv/shop`, with `program` in it.
+fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
+    let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
+    let folder = tempfile::tempdir().unwrap();
+    symlink(format!("{SCRIPTS}/{script}"), folder.path().join(program)).unwrap();
+    (line.replace("/srv/shop", folder.path().to_str().unwrap()), folder)
+}
+
+#[test]
+fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
+    let (line, folder) = recipe("*/10 * * * * ", "report", "period");
+    let database = database();
+    assert_eq!(finish(tool_at(&database.url, &["init", "--apply"])).status, 0);
+    fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
+    let hosts = [(); 3].map(|()| finish(shell(&format!("env -i PATH=\"$PATH\" {line}"))));
+    assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
+    assert!(hosts[0].stdout.ends_with("T02:00:00Z\n"), "{hosts:?}");
+    // The next period may begin during the test.
+    assert!(hosts[1..].iter().all(|host| host.stdout != hosts[0].stdout), "{hosts:?}");
+}
+
+#[test]
+fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
+    let (line, folder) = recipe("ExecStart=/usr/local/bin/named-lock ", "worker", "job");
+    let (_, socket) = server().url().split_once("unix_socket=").unwrap();
+    fs::write(folder.path().join("my.cnf"), format!("[client]\nuser=root\nsocket={socket}\n")).unwrap();
+    let start = || Program::start(&mut tool_at("", &line.split(' ').collect::<Vec<_>>()));
+    let active = start();
+    active.stdout.wait_for("step=");
+    for mut host in [active, start()] {
+        host.stdout.wait_for("step=");
+        host.signal(Signal::TERM);
+        assert_eq!(host.finish().status, 128 + 15);
+    }
+    assert_free("worker");
+}
+
+#[test]
+fn the_entry_point_lets_its_work_clean_up_when_the_container_is_stopped() {
+    let Some(mut container) = container() else { return };
+    let (line, _folder) = recipe("ENTRYPOINT ", "import", "job");
+    container.args(["sh", "-c", r#"exec 3<&0; { read line <&3; kill 1; } & exec "$@""#, "sh"]);
+    let mut program = Program::start(container.args(serde_json::from_str::<Vec<String>>(&line).unwrap()));
+    program.stdout.wait_for("step=");
+    assert!(holder("import").is_some());
+    let stopped = program.finish();
+    assert!(stopped.status == 128 + 15 && stopped.stdout.contains("step cleans up"), "{stopped:?}");
+    assert_free("import");
+}

@@ -1,0 +1,161 @@
+//! `run --once-per` and `--once-for`, and what `jobs` shows of them.
+
+use diesel::connection::SimpleConnection;
+use serde_json::{Value, json};
+use testkit::{
+    database::{Database, database},
+    program::Program,
+    world::{holder, kill},
+};
+
+use crate::stage::*;
+
+/// A job with the name of its database.
+struct Job(Database);
+
+impl Job {
+    fn new() -> Self {
+        let database = database();
+        init(&database, &["--jobs"]);
+        Self(database)
+    }
+
+    fn start(&self, action: &str, arguments: &str) -> Program {
+        let line = format!("exec named-lock {action} {} {arguments}", self.0.name);
+        Program::start(shell(&line).env("DATABASE_URL", &self.0.url))
+    }
+
+    fn start_running(&self, options: &str) -> Program {
+        let program = self.start("run", &format!("{options} -c 'echo ready; cat'"));
+        program.stdout.wait_for("ready");
+        program
+    }
+
+    /// Returns the standard error.
+    #[track_caller]
+    fn assert_run(&self, arguments: &str, status: i32, stdout: &str) -> String {
+        let ran = self.start("run", arguments).finish();
+        assert_eq!((ran.status, ran.stdout.trim()), (status, stdout), "{}", ran.stderr);
+        ran.stderr
+    }
+
+    fn last_run(&self, keys: &[&str]) -> Value {
+        let listed: Value = serde_json::from_str(&self.start("jobs", "--json").finish().stdout).unwrap();
+        keys.iter().map(|key| listed["jobs"][0][key].clone()).collect()
+    }
+
+    fn let_hours_pass(&self, hours: u32) {
+        let columns = ["started_at", "counts_from", "ended_at", "succeeded_at"];
+        let earlier = columns.map(|column| format!("{column} = {column} - INTERVAL {hours} HOUR")).join(", ");
+        self.0.connect().batch_execute(&format!("UPDATE named_lock_ledger SET {earlier}")).unwrap();
+    }
+}
+
+#[test]
+fn a_job_runs_once_in_each_period() {
+    let job = Job::new();
+    let mut running = job.start_running("--once-per 1d");
+    for other in ["--once-per 1d", "", "-s"] {
+        assert_eq!(job.assert_run(&format!("-n -q {other} echo ran"), 75, ""), "");
+    }
+    assert_eq!(running.finish().status, 0);
+    assert_one_sentence(&job.assert_run("--once-per 100y echo ran", 75, ""), "has not run: not due before 20");
+    job.let_hours_pass(24);
+    job.assert_run("--once-per 1d echo ran", 0, "ran");
+}
+
+#[test]
+fn a_key_runs_once_and_is_not_skipped_silently_for_another() {
+    let job = Job::new();
+    let mut first = job.start_running("--once-for v1");
+    assert_eq!(job.assert_run("-n -E0 --once-for v1 echo ran", 0, ""), "");
+    assert_one_sentence(&job.assert_run("-n -E0 --once-for v2 echo ran", 75, ""), "has not run for key \"v2\"");
+    let mut waiting =
+        ["v1", "v2"].map(|key| job.start("run", &format!("-E0 --once-for {key} printenv NAMED_LOCK_KEY")));
+    assert_eq!(first.finish().status, 0);
+    assert_eq!(waiting.each_mut().map(Program::status), [0; 2]);
+    assert_eq!(waiting.map(|mut host| host.finish().stdout), ["", "v2\n"]);
+}
+
+#[test]
+fn keys_with_their_own_locks_run_in_parallel() {
+    let job = Job::new();
+    let running = ["a", "b"].map(|key| job.start_running(&format!("-n --lock-per-key --once-for {key}")));
+    job.assert_run("-n --lock-per-key --once-for a echo ran", 75, "");
+    assert_eq!(running.map(|mut host| host.finish().status), [0; 2]);
+}
+
+#[test]
+fn a_failure_is_retried_after_the_backoff_and_up_to_the_maximum() {
+    for (once, skipped) in [("--once-per 100y", 0), ("--once-for v1", 75)] {
+        let job = Job::new();
+        let line = format!("-E0 {once} --retry-backoff 1h --max-attempts 2 -c 'echo $NAMED_LOCK_ATTEMPT; exit 3'");
+        assert_eq!(job.assert_run(&line, 3, "1"), "");
+        job.assert_run(&line, skipped, "");
+        job.let_hours_pass(1);
+        job.assert_run(&line, 3, "2");
+        job.let_hours_pass(100);
+        job.assert_run(&line, skipped, "");
+    }
+}
+
+#[test]
+fn each_end_of_a_run_is_listed_with_host_and_exit_status() {
+    let (job, keys) = (Job::new(), ["state", "exit_status", "failures"]);
+    job.assert_run("--once-per 1d -c 'exit 3'", 3, "");
+    let (host, listed) = (finish(shell("uname -n")).stdout, job.start("jobs", "").finish().stdout);
+    assert!(listed.contains(host.trim()) && listed.contains("failed: exit status 3"), "{listed}");
+    assert_eq!(job.last_run(&["host", "exit_status", "last_success"]), json!([host.trim(), 3, null]));
+
+    job.assert_run("--once-per 1d --max-time 0.1 sleep 300", 124, "");
+    assert_eq!(job.last_run(&keys), json!(["failed", 124, 2]));
+
+    let mut lost = job.start_running("-q --once-per 1d");
+    assert_eq!(job.last_run(&keys), json!(["running", null, 2]));
+    kill(holder(&job.0.name).unwrap());
+    assert_eq!(lost.status(), 76);
+    let stderr = lost.finish().stderr;
+    assert!(stderr.contains("was lost") && !stderr.contains("manager"), "{stderr}");
+    assert_eq!(job.last_run(&keys), json!(["abandoned", null, 3]));
+
+    job.assert_run("--once-per 1d true", 0, "");
+    assert_eq!(job.last_run(&keys), json!(["succeeded", 0, 0]));
+}
+
+#[test]
+fn a_monitor_learns_that_there_was_no_success_in_time() {
+    let job = Job::new();
+    let assert_check = |arguments: &str, status, word| {
+        let checked = job.start("jobs", &format!("--success-within {arguments}")).finish();
+        assert!(checked.status == status && checked.stdout.starts_with(word), "{checked:?}");
+    };
+    assert_check("26h", 2, "CRITICAL: ");
+    job.assert_run("--once-per 1d true", 0, "");
+    job.let_hours_pass(25);
+    job.assert_run("--once-per 1d false", 1, "");
+    assert_check("26h", 0, "OK: ");
+    assert_check("24h", 2, "CRITICAL: ");
+    assert_check("24h --url mysql://127.0.0.1:1", 3, "UNKNOWN: ");
+    assert_check("soon", 3, "");
+}
+
+#[test]
+fn wrong_options_of_a_job_are_refused_before_the_server_is_asked() {
+    for options in [
+        "--once-per 0",
+        "--once-per 1d --offset 1d",
+        "--once-per 1d --once-for a",
+        "--once-per 1d --lock-per-key",
+        "--once-per 1d --shared",
+        "--once-for ''",
+        "--once-for a --offset 1h",
+        "--once-for a --max-attempts 0",
+        "--retry-backoff 1m",
+        "--shared --offset 1h",
+        "--shared --max-attempts 2",
+        "--shared --lock-per-key",
+    ] {
+        let refused = finish(shell(&format!("named-lock run --url mysql://127.0.0.1:1 {options} x true")));
+        assert_eq!(refused.status, 64, "{options}: {}", refused.stderr);
+    }
+}
