@@ -49,7 +49,7 @@ fn all_descendants_get_a_signal_and_the_lock_is_released_last() {
     for (signal, script) in [
         (Signal::TERM, "./job"),
         (Signal::HUP, "./job"),
-        (Signal::TERM, "trap 'exit 143' TERM; setsid --fork ./step; sleep 240 & wait"),
+        (Signal::TERM, "trap 'exit 143' TERM; setsid --fork ./step; for _ in $(seq 240); do sleep 1; done"),
     ] {
         let name = fresh("tree");
         let (mut program, step) = start(&name, &["-c", script]);

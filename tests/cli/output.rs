@@ -100,3 +100,9 @@ fn an_argument_that_may_be_a_url_is_refused_and_not_repeated() {
         assert_one_sentence(&no_command.stderr, "the command: No such file");
     }
 }
+
+#[test]
+fn a_url_does_not_become_the_name_of_a_lock() {
+    let refused = finish(tool(&["run", "mysql://app:topsecret@db/shop", "true"]));
+    assert!(refused.status == 64 && !refused.stderr.contains("topsecret"), "{refused:?}");
+}

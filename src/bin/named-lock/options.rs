@@ -29,7 +29,7 @@ impl NamedLockTool {
     pub fn from_command_line() -> Result<Self, clap::Error> {
         let tool = Self::try_parse()?;
         match &tool.action {
-            Action::Run(run) => run.with_name_as_option().map_or(Ok(tool), Self::try_parse_from),
+            Action::Run(run) => run.with_name_as_option()?.map_or(Ok(tool), Self::try_parse_from),
             _ => Ok(tool),
         }
     }

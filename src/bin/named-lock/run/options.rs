@@ -2,7 +2,7 @@
 
 use std::{env, ffi::OsString, time::Duration};
 
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, error::ErrorKind};
 use diesel_named_lock::{
     IdleLimit, LockName,
     nonblocking::{
@@ -132,14 +132,20 @@ impl Run {
     /// If the name was given as the first argument, returns the same command line with `--name`, to be parsed again.
     ///
     /// clap can't express a positional argument that exists only without an option.
-    pub fn with_name_as_option(&self) -> Option<Vec<OsString>> {
-        self.name.is_none().then(|| {
-            let mut arguments: Vec<_> = env::args_os().collect();
-            let mut option = OsString::from("--name=");
-            option.push(arguments.remove(arguments.len() - self.words.len()));
-            arguments.insert(2, option);
-            arguments
-        })
+    pub fn with_name_as_option(&self) -> Result<Option<Vec<OsString>>, clap::Error> {
+        if self.name.is_some() {
+            return Ok(None);
+        }
+        let mut arguments: Vec<_> = env::args_os().collect();
+        let mut option = OsString::from("--name=");
+        option.push(arguments.remove(arguments.len() - self.words.len()));
+        // Other users of the server can see the names of locks, and a URL may contain a password.
+        if option.to_string_lossy().contains("://") {
+            let text = "a server's URL comes after --url, and a name that looks like one after --name\n";
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, text));
+        }
+        arguments.insert(2, option);
+        Ok(Some(arguments))
     }
 
     pub fn name(&self) -> &LockName {

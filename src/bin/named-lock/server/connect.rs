@@ -1,6 +1,6 @@
 //! A connection to the server.
 
-use std::{error::Error, fmt::Display, fs::File, io::ErrorKind, time::Duration};
+use std::{error::Error, fmt::Display, fs, io::ErrorKind, time::Duration};
 
 use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts};
@@ -37,15 +37,18 @@ impl Address {
 
     async fn try_connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
         let opts = Opts::from(self.opts.clone());
-        // The driver's error would not name the file.
-        for file in self.tls.files().filter(|_| opts.ssl_opts().is_some() && !self.tls.is_optional()) {
-            File::open(file).map_err(|error| self.error(format!("{file}: {error}"), false))?;
-        }
-        let conn = self.log_in(opts).await.map_err(|error| self.error(innermost(&error), is_transient(&error)))?;
+        let conn = self.log_in(&opts).await.map_err(|error| {
+            // The driver's error does not name a file that it can't read.
+            let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
+            match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
+                Some(unreadable) => self.error(unreadable, false),
+                None => self.error(innermost(&error), is_transient(&error)),
+            }
+        })?;
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
     }
 
-    async fn log_in(&self, opts: Opts) -> mysql_async::Result<Conn> {
+    async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
         let tls = match Conn::new(opts.clone()).await {
             Ok(conn) => return Ok(conn),
             Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => None,
