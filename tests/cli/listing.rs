@@ -47,7 +47,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     let row = |part: &str| list.lines().nth(line(part)).expect("a line").split_whitespace().take(4).collect::<Vec<_>>();
     assert_eq!(row(&contended), [&*contended, "holds", &held.id.to_string(), "root"]);
     assert!(row(&format!(" {waiter} ")).contains(&"waits"), "{list}");
-    assert!(list.lines().nth(line(&format!(" {waiter} "))).unwrap().ends_with("  SELECT GET_LOCK(…)"), "{list}");
+    assert!(list.lines().nth(line(&format!(" {waiter} "))).unwrap().ends_with("  GET_LOCK(…)"), "{list}");
 
     let ((quiet_place, quiet), (place, contended)) = (in_json(&quiet).unwrap(), in_json(&contended).unwrap());
     assert_eq!(contended["holder"]["connection_id"], held.id);

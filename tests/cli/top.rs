@@ -114,7 +114,7 @@ fn it_shows_holders_and_waiters_follows_them_and_quits_with_q() {
     let waiter = id(&mut conn).to_string();
     let lock = NamedLock::new("lock 01").unwrap().wait_forever();
     let waits = thread::spawn(move || lock.acquire(conn).map(drop).map_err(|failed| failed.error));
-    top.wait_for(&["waits", &waiter, "SELECT"]);
+    top.wait_for(&["waits", &waiter, "GET_LOCK"]);
     top.wait_for(&["named locks: 2, waiting sessions: 1"]);
     if !server.product().is_mariadb() {
         let first = top.rows()[2].clone();

@@ -116,7 +116,7 @@ fn activity(session: &SessionInfo) -> String {
         // The library's statements are long, and have placeholders where the names would be. It also renews them during one wait,
         // so their age says nothing.
         Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
-            return "SELECT GET_LOCK(…)".to_owned();
+            return "GET_LOCK(…)".to_owned();
         }
         Some(sql) => match sql.char_indices().nth(MAX_STATEMENT_CHARS) {
             Some((end, _)) => format!("{}…", &sql[..end]),

@@ -65,7 +65,7 @@ pub async fn attempt(
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
     }
     match job {
-        Some(job) => attempt.as_job(conn, job).await,
+        Some(job) => attempt.with_job(conn, job).await,
         None => attempt.with_lock(conn, lock).await,
     }
 }
@@ -98,7 +98,7 @@ impl Attempt<'_> {
         }
     }
 
-    async fn as_job(mut self, mut conn: AsyncMysqlConnection, job: &SingletonJob) -> Result<u8, NotRun> {
+    async fn with_job(mut self, mut conn: AsyncMysqlConnection, job: &SingletonJob) -> Result<u8, NotRun> {
         let wait = self.options.time_left(self.start).unwrap_or(Duration::MAX);
         let job = job.clone().wait_for_lock(wait).idle_limit(self.options.idle_limit);
         let mut has_command_failed = false;
