@@ -99,6 +99,9 @@ pub mod comparison {}
 #[doc = include_str!("../../docs/upgrading.md")]
 pub mod upgrading {}
 
+/// See `docs/benchmarks.md` in the repository or the crate's package, which has the figures and their chart.
+pub mod benchmarks {}
+
 /// See [pools](crate::docs::pools#web-applications).
 pub mod web_applications {}
 
