@@ -1,7 +1,7 @@
 //! Locked transactions under contention, where each round trip under the lock delays all clients.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
-use diesel_named_lock::{NamedLockError, NamedLockExt};
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use test_server::{Product, Server};
 
 use crate::{
@@ -13,6 +13,8 @@ use crate::{
 const NAME: &str = "bench:transaction";
 const CLIENTS: u32 = 4;
 
+static PREPARED: NamedLock = NamedLock::from_static(NAME).timeout(PATIENCE).prepared_transaction();
+
 diesel::table! {
     counters {
         id -> Integer,
@@ -23,11 +25,12 @@ diesel::table! {
 type Work = fn(&mut MysqlConnection) -> Result<(), NamedLockError>;
 type Transaction = fn(&mut MysqlConnection, Work) -> Result<(), NamedLockError>;
 
-pub const WAYS: [(&str, Transaction); 2] = [
+pub const WAYS: [(&str, Transaction); 3] = [
     ("`with_named_lock` around Diesel's `transaction`", |conn, work| {
         conn.with_named_lock(NAME, PATIENCE, |conn| conn.transaction(work))
     }),
     ("`with_named_lock_transaction`", |conn, work| conn.with_named_lock_transaction(NAME, PATIENCE, work)),
+    ("the same with `prepared_transaction`", |conn, work| PREPARED.run_transaction(conn, work)),
 ];
 
 pub fn measure() -> Vec<Figure> {

@@ -14,16 +14,16 @@ use tokio::{runtime, task::JoinSet};
 use super::{ROUNDS, TABLE};
 use crate::{cpu::micros_of, figure::Figure};
 
-const SIZES: [u32; 2] = [10, 2000];
+const SIZES: [u32; 2] = [10, 1000];
 const NAME: &str = "bench:sessions";
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Of all sessions together.
 const TURNS: u32 = 4000;
 
 pub fn measure() -> Vec<Figure> {
-    let many = ["--max-connections=4100", "--open-files-limit=8192"].map(String::from);
+    let many = ["--max-connections=2100", "--open-files-limit=8192"].map(String::from);
     let server = Server::start_with(Product::wanted(), &many)
-        .expect("a private server; 2,000 connections need as many open files: `ulimit -n 8192`");
+        .expect("a private server; its connections need many open files: `ulimit -n 8192`");
     let figure = |size| {
         let rounds = [(); ROUNDS].map(|()| micros_of_a_turn(&server, size));
         Figure::new(TABLE, &server, format!("section, {size} sessions waiting (server only)"), &rounds, "µs")
