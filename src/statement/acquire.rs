@@ -1,4 +1,6 @@
 //! The acquire of a lock.
+//!
+//! The columns have aliases, because a column is otherwise named by its whole expression, which is copied for each result.
 
 use std::time::Duration;
 
@@ -73,7 +75,7 @@ pub(super) fn push_session<'b, DB: NamedLockBackend>(
 ) -> QueryResult<()> {
     out.push_sql("IF(IS_USED_LOCK(");
     push_name(out, name)?;
-    out.push_sql(") = CONNECTION_ID(), CONNECTION_ID(), NULL)");
+    out.push_sql(") = CONNECTION_ID(), CONNECTION_ID(), NULL) id");
     Ok(())
 }
 
@@ -82,7 +84,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
         push_get_lock(&mut out, self.name)?;
         out.push_sql(", ");
         DB::bind::<Unsigned<Integer>, _>(&mut out, &self.seconds)?;
-        out.push_sql(")), ");
+        out.push_sql(")) result, ");
         push_session(&mut out, self.name)
     }
 }
@@ -92,7 +94,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOrAskOnce<'_> {
         push_get_lock(&mut out, self.name)?;
         out.push_sql(", (0 /*M! + 1 */) * ");
         DB::bind::<Double, _>(&mut out, &self.seconds)?;
-        out.push_sql(")), ");
+        out.push_sql(")) result, ");
         push_session(&mut out, self.name)?;
         out.push_sql(", 0 /*M! + 1 */");
         Ok(())

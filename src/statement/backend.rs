@@ -2,6 +2,9 @@
 //!
 //! Rust has no bound "for every backend". So statements and rows are bounded by both, and [`NamedLockBackend`] selects one.
 
+#[cfg(feature = "async")]
+use std::sync::OnceLock;
+
 #[cfg(feature = "mariadb")]
 pub(crate) use diesel::mariadb::Mariadb;
 #[cfg(not(feature = "mariadb"))]
@@ -64,6 +67,10 @@ pub trait NamedLockBackend:
         C: AsyncConnection<Backend = Self>,
         Q: Query + Sql + 'q;
 
+    /// The padding of async queries, made once because binding it value by value is slow.
+    #[cfg(feature = "async")]
+    fn padding() -> &'static RawBytesBindCollector<Self>;
+
     fn read<'a, ST, R: FromRow<ST>>(row: &impl Row<'a, Self>) -> QueryResult<R>;
 }
 
@@ -98,6 +105,12 @@ macro_rules! backend {
                 Q: Query + Sql + 'q,
             {
                 conn.load(query)
+            }
+
+            #[cfg(feature = "async")]
+            fn padding() -> &'static RawBytesBindCollector<Self> {
+                static NULLS: OnceLock<RawBytesBindCollector<$backend>> = OnceLock::new();
+                NULLS.get_or_init(super::nonce::padding)
             }
 
             fn read<'a, ST, R: FromSqlRow<ST, Self>>(row: &impl Row<'a, Self>) -> QueryResult<R> {

@@ -1,9 +1,10 @@
 //! The `SELECT` of async connections, which a cancelled statement can't confuse.
 
 use diesel::{
-    query_builder::{AstPass, Query, QueryFragment, QueryId},
+    mysql::MysqlType,
+    query_builder::{AstPass, Query, QueryFragment, QueryId, bind_collector::RawBytesBindCollector},
     result::QueryResult,
-    sql_types::{BigInt, Nullable, Unsigned},
+    sql_types::{BigInt, Unsigned},
 };
 
 use super::{Statement, backend::NamedLockBackend, push_start};
@@ -19,7 +20,15 @@ pub(crate) struct SelectWithNonce<'a, S> {
 /// If a statement was cancelled while it was prepared, the driver takes it for the next one that it prepares. It then executes it with the
 /// wrong values, unless the numbers of parameters differ. With this padding, a release has 31 and the query for a holder 29. An `INSERT` of
 /// several rows and columns never has a prime number.
-const PADDING_BINDS: usize = 27;
+const PADDING: &str = ", ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
+
+/// Returns a NULL for each parameter of the padding.
+pub(super) fn padding<DB: NamedLockBackend>() -> RawBytesBindCollector<DB> {
+    let (mut nulls, count) = (RawBytesBindCollector::new(), PADDING.matches('?').count());
+    nulls.metadata.resize(count, MysqlType::UnsignedLongLong);
+    nulls.binds.resize(count, None);
+    nulls
+}
 
 impl<DB: NamedLockBackend, S: Statement + QueryFragment<DB>> QueryFragment<DB> for SelectWithNonce<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
@@ -28,11 +37,9 @@ impl<DB: NamedLockBackend, S: Statement + QueryFragment<DB>> QueryFragment<DB> f
         out.push_sql("COALESCE(CAST(");
         DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.nonce)?;
         out.push_sql(" AS UNSIGNED)");
-        for _ in 0..PADDING_BINDS {
-            out.push_sql(", ");
-            DB::bind::<Nullable<Unsigned<BigInt>>, _>(&mut out, &None::<u64>)?;
-        }
-        out.push_sql("), ");
+        out.push_sql(PADDING);
+        out.push_bind_collector_data(DB::padding())?;
+        out.push_sql(") nonce, ");
         self.statement.walk_ast(out.reborrow())?;
         out.push_sql(" LIMIT 1");
         Ok(())

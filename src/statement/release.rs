@@ -36,9 +36,9 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseLock<'_> {
         DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.session)?;
         out.push_sql(", RELEASE_LOCK(");
         push_name(&mut out, self.name)?;
-        out.push_sql("), 2), IS_USED_LOCK(");
+        out.push_sql("), 2) result, IS_USED_LOCK(");
         push_name(&mut out, self.name)?;
-        out.push_sql(")");
+        out.push_sql(") id");
         Ok(())
     }
 }

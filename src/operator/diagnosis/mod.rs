@@ -84,7 +84,7 @@ fn relative(facts: &Facts) -> Vec<Finding> {
         ),
         Product::TiDb => of(
             Severity::Danger,
-            "This is TiDB, which does not show the holder of a lock and has timeouts of whole seconds only, from one up. This \
+            "This is TiDB, which does not tell which other session holds a lock, and waits only from 1 to 3600 whole seconds. This \
              crate relies on both.",
             "Don't use this crate here.",
         ),

@@ -133,22 +133,25 @@ const HAS_TURN: &str = "a lock that is handed off is in its turn";
 /// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
 pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     /// `None` once it is disarmed.
-    held: Option<(Arc<Shared<P, DB>>, ConnectionId, Names)>,
+    shared: Option<Arc<Shared<P, DB>>>,
+    session: ConnectionId,
+    names: Names,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> KillOnDrop<P, DB> {
     pub(super) fn new(shared: &Arc<Shared<P, DB>>, session: ConnectionId, names: &Names) -> Self {
-        Self { held: Some((shared.clone(), session, names.clone())) }
+        Self { shared: Some(shared.clone()), session, names: names.clone() }
     }
 
     pub(super) fn disarm(&mut self) {
-        self.held = None;
+        self.shared = None;
     }
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Drop for KillOnDrop<P, DB> {
     fn drop(&mut self) {
-        if let (Some((shared, session, names)), Ok(runtime)) = (self.held.take(), Handle::try_current()) {
+        if let (Some(shared), Ok(runtime)) = (self.shared.take(), Handle::try_current()) {
+            let (session, names) = (self.session, self.names.clone());
             runtime.spawn(async move { kill(&shared.pool, session, names).await });
         }
     }
