@@ -10,8 +10,4 @@ pub mod program;
 pub mod proxy;
 pub mod round_trips;
 pub mod striking;
-mod trials;
 pub mod world;
-
-#[doc(hidden)]
-pub use libtest_mimic;
