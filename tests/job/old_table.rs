@@ -63,3 +63,12 @@ fn a_run_during_which_the_table_is_upgraded_counts_for_its_period_and_as_the_las
     fail(&job, &mut conn);
     assert_eq!(database.health(&job), (Some(success), 1));
 }
+
+/// MySQL 5.7 ignores constraints, as the guide on upgrading says.
+#[test]
+fn the_start_of_an_old_release_is_refused_only_while_the_key_runs_under_its_own_lock() {
+    let (database, job) = (database_with_ledger(), job("constraint").once_for(1).lock_per_key());
+    let start = || database.connect().batch_execute("UPDATE named_lock_ledger SET runs = runs + 1, ended_at = NULL");
+    during(&job, &database, || assert_eq!(start().is_ok(), is_mysql_5_7()));
+    start().unwrap();
+}
