@@ -1,96 +1,101 @@
-//! Three machines, each a process, fire a job at the same moment, and then once more, in turn. The ledger is printed.
+//! Three hosts ask for a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all hosts are down.
 //!
-//! A lock alone would run the job up to six times, one after the other: it takes 100 ms, and then the lock is free.
+//! `job` and `tick` are the application. The rest plays cron, and lets the days pass by setting the clock of each session.
 //!
 //! `examples/run singleton_job` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one,
 //! in a database of its own, which it drops at the end.
 
-use std::{
-    env,
-    error::Error,
-    process::{Child, Command, ExitStatus},
-    thread,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::{Context, Result, bail, ensure};
 use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
-use diesel_named_lock::job::{JobError, JobOutcome, JobState, JobStatus, SingletonJob};
-use humantime::format_rfc3339_micros as utc;
+use diesel_named_lock::{
+    NamedLockExt,
+    job::{JobError, JobOutcome, JobRun, SingletonJob},
+};
+use humantime::{format_rfc3339_seconds as utc, parse_rfc3339};
 use test_server::Server;
-use url::Url;
 
-/// An application that uses Diesel's migrations runs it as one of them.
-const MIGRATION: &str = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql");
+/// An application runs `diesel_named_lock::migration::MIGRATIONS` instead.
+const MIGRATIONS: &str = concat!(
+    include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql"),
+    include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql"),
+);
 const DATABASE: &str = "diesel_named_lock_singleton_job";
-const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
 
-/// The same on every machine.
 fn job() -> Result<SingletonJob, JobError> {
-    Ok(SingletonJob::new("example:nightly-report")?.at_most_every(60 * SECOND))
+    Ok(SingletonJob::new("example:nightly-report")?
+        .once_per(24 * HOUR)
+        .offset(2 * HOUR)
+        .retry_backoff(15 * MINUTE, 2 * HOUR)
+        .max_attempts(5)
+        .idle_limit(MINUTE))
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    match (env::args().nth(1), env::args().nth(2)) {
-        (Some(machine), Some(moment)) => be_a_machine(&machine, UNIX_EPOCH + Duration::from_millis(moment.parse()?)),
-        _ => start_machines(),
-    }
+/// Returns whether this host has written the report.
+fn tick(conn: &mut MysqlConnection, write_report: impl FnOnce(JobRun) -> Result<()>) -> Result<bool> {
+    Ok(job()?.run_kept_alive(conn, |_watch, run| write_report(run))? == JobOutcome::Ran(()))
 }
 
-/// What cron does, on each machine.
-fn be_a_machine(machine: &str, moment: SystemTime) -> Result<(), Box<dyn Error>> {
-    let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
-    let in_turn = moment + SECOND / 4 * machine.parse()?;
-    for moment in [moment, in_turn] {
-        thread::sleep(moment.duration_since(SystemTime::now()).unwrap_or_default());
-        let outcome = job()?.run(&mut conn, |_| {
-            thread::sleep(Duration::from_millis(100));
-            Ok::<_, JobError>("a report")
-        })?;
-        match outcome {
-            JobOutcome::Ran(report) => println!("machine {machine}: ran, and has {report}"),
-            JobOutcome::Busy(Some(holder)) => {
-                println!("machine {machine}: connection {} is at it", holder.connection_id)
+fn main() -> Result<()> {
+    let server = Server::shared();
+    println!("three hosts, one report a day from 02:00 UTC, on {} {}\n", server.product(), server.version());
+    let mut conn = MysqlConnection::establish(server.url())?;
+    conn.batch_execute(&format!("CREATE DATABASE {DATABASE}; USE {DATABASE}; {MIGRATIONS}"))?;
+    let reports: Result<Vec<_>> = (0..4).map(|day| play_day(day, &mut conn)).collect();
+    conn.batch_execute(&format!("DROP DATABASE {DATABASE}"))?;
+    ensure!(reports? == [1; 4], "a day has no report, or several");
+    println!("\nyes: each day has exactly one report");
+    Ok(())
+}
+
+/// Returns the number of reports.
+fn play_day(day: u32, operator: &mut MysqlConnection) -> Result<u32> {
+    let start = parse_rfc3339("2030-01-01T02:00:00Z")? + day * 24 * HOUR;
+    let downtime = if day == 1 { 7 * 60 } else { 0 };
+    let (mut hosts, mut reports) = ([connect()?, connect()?, connect()?], 0);
+    for minute in (downtime..24 * 60).step_by(10) {
+        for turn in 0..3 {
+            // The clocks of the hosts differ: the first one fires two seconds early.
+            let now = start + minute * MINUTE + Duration::from_secs(2) * turn - Duration::from_secs(2);
+            let host = (day + minute + turn) as usize % 3;
+            hosts[host].batch_execute(&format!("SET timestamp = {}", now.duration_since(UNIX_EPOCH)?.as_secs()))?;
+            let written = tick(&mut hosts[host], |run| {
+                print!("{}  host {}, attempt {}: ", utc(now), host + 1, run.attempt);
+                write_report(day, run.attempt, operator)
+            });
+            match written {
+                Ok(written) => reports += u32::from(written),
+                Err(error) => {
+                    println!("{error}");
+                    hosts[host] = connect()?;
+                }
             }
-            JobOutcome::Busy(None) => println!("machine {machine}: somebody was at it"),
-            JobOutcome::NotDue { next } => println!("machine {machine}: not due before {}", utc(next.ok_or("none")?)),
         }
     }
+    Ok(reports)
+}
+
+fn write_report(day: u32, attempt: u64, operator: &mut MysqlConnection) -> Result<()> {
+    match (day, attempt) {
+        (1, _) => println!("done, after all hosts were down for seven hours"),
+        (2, 1) => bail!("the disk is full"),
+        (3, 1) => {
+            let session = job()?.status(operator)?.context("no run in the ledger")?.connection_id;
+            operator.batch_execute(&format!("KILL {session}"))?;
+            // The simulated day would be over before a busy server has ended the session.
+            operator.with_named_lock(job()?.name(), MINUTE, |_| QueryResult::Ok(()))?;
+            bail!("killed")
+        }
+        _ => println!("done"),
+    }
     Ok(())
 }
 
-fn start_machines() -> Result<(), Box<dyn Error>> {
-    let server = Server::shared();
-    println!("three machines, one job that is due once a minute, on {} {}", server.product(), server.version());
-    let mut conn = MysqlConnection::establish(server.url())?;
-    conn.batch_execute(&format!("CREATE DATABASE {DATABASE}; USE {DATABASE}; {MIGRATION}"))?;
-    let status = run_machines(server.url()).and_then(|()| Ok(job()?.status(&mut conn)?));
-    conn.batch_execute(&format!("DROP DATABASE {DATABASE}"))?;
-    let status = status?.ok_or("the job never ran")?;
-    print(&status);
-    if status.runs != 1 {
-        return Err(format!("it ran {} times", status.runs).into());
-    }
-    println!("yes: it ran once");
-    Ok(())
-}
-
-fn run_machines(url: &str) -> Result<(), Box<dyn Error>> {
-    let mut url = Url::parse(url)?;
-    url.set_path(DATABASE);
-    let moment = (SystemTime::now() + SECOND).duration_since(UNIX_EPOCH)?.as_millis().to_string();
-    let start = |machine| {
-        Command::new(env::current_exe()?).args([machine, moment.as_str()]).env("DATABASE_URL", url.as_str()).spawn()
-    };
-    let mut machines = ["1", "2", "3"].map(start).into_iter().collect::<Result<Vec<_>, _>>()?;
-    let ends = machines.iter_mut().map(Child::wait).collect::<Result<Vec<_>, _>>()?;
-    if ends.iter().all(ExitStatus::success) { Ok(()) } else { Err("a machine failed".into()) }
-}
-
-fn print(last: &JobStatus) {
-    println!("\nthe ledger:\n  runs     {}\n  by       process {} on {}", last.runs, last.process_id, last.host);
-    println!("  started  {}", utc(last.started));
-    match &last.state {
-        JobState::Succeeded { ended, .. } => println!("  ended    {}, succeeded\n", utc(*ended)),
-        state => println!("  {state:?}\n"),
-    }
+fn connect() -> Result<MysqlConnection> {
+    let mut conn = MysqlConnection::establish(Server::shared().url())?;
+    conn.batch_execute(&format!("USE {DATABASE}"))?;
+    Ok(conn)
 }

@@ -189,6 +189,8 @@ impl SingletonJob {
     /// this option. If one of the others keeps that lock for 10 seconds, or for a longer [`wait_for_lock`](Self::wait_for_lock), the result is
     /// [`JobError::OtherKeyRunning`]. For machines with an older release, see [Upgrading](crate::docs::upgrading).
     ///
+    /// A host that vanishes in that moment holds up all keys for its [`idle_limit`](Self::idle_limit).
+    ///
     /// Excludes `at_most_every`.
     pub fn lock_per_key(mut self) -> Self {
         self.has_key_lock = true;

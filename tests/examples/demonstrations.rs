@@ -20,6 +20,13 @@ fn quickstart_shows_that_no_two_sections_overlap() {
 }
 
 #[test]
+fn singleton_job_shows_one_report_a_day_despite_failures() {
+    let mut program = Program::start(&mut example("singleton_job"));
+    assert_eq!(program.status(), 0, "{}{}", program.stdout, program.stderr);
+    program.stdout.wait_for("yes: each day has exactly one report\n");
+}
+
+#[test]
 fn leader_shows_that_no_two_leaders_write_in_turns() {
     // Long enough for a leader that is late on a busy machine. One that is deposed for it would take a number.
     let mut program = Program::start(example("leader").env("IDLE_LIMIT", "5"));
