@@ -155,8 +155,8 @@ impl SingletonJob {
     /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs fifteen round trips on
     /// a warm connection, or four if the job is not due.
     ///
-    /// If the future is dropped, the session is [given up](super#cancellation), and the run shows as
-    /// [`Abandoned`](JobState::Abandoned), as if its process had been killed.
+    /// If the future is dropped, the session is [given up](crate::nonblocking#cancellation), and the run shows as
+    /// [`Abandoned`](super::JobState::Abandoned), as if its process had been killed.
     ///
     /// # Errors
     ///
