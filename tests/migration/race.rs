@@ -95,7 +95,8 @@ fn what_is_pending_is_found_out_inside_the_lock() {
     let mut late = Process::start(&database, &migrations);
     late.go();
     wait_until_waiting(late.connection_id);
-    let ran = migration::run_pending(&mut database.connect(), source(&migrations)).unwrap();
+    let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&database.url).unwrap();
+    let ran = migration::run_pending(&mut conn, source(&migrations)).unwrap();
     assert_eq!(texts(ran), ["1", "2", "3"]);
     drop(elsewhere);
     assert_eq!(late.outcome(), "ran");
