@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use crate::{name::folded, session::SessionInfo};
 
-/// The named locks of a server, returned by [`named_locks`]. Its text has a line for each session.
+/// The named locks of a server, returned by [`named_locks`](super::named_locks()). Its text has a line for each session.
 ///
 /// Permits and shared locks are several of the server's locks: [`grouped`](Self::grouped) puts them together.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -76,7 +76,7 @@ impl NamedLocks {
         self.locks.iter().filter(move |lock| folded(&lock.name).starts_with(&prefix))
     }
 
-    /// Returns the locks of a scope, which [`LockName::scoped`] names `scope:…`, ignoring letter case.
+    /// Returns the locks of a scope, which [`LockName::scoped`](crate::LockName::scoped) names `scope:…`, ignoring letter case.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

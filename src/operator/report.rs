@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The findings of [`server_report`] about a server. `{}` prints them for people.
+/// The findings of [`server_report`](super::server_report) about a server. `{}` prints them for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServerReport {

@@ -48,7 +48,7 @@ use crate::{
 ///
 /// # What it does not promise
 ///
-/// Time is measured by [`Instant`]. So on Linux, a process that was stopped finds out at once that it was silent for too long. After a
+/// Time is measured by [`Instant`](std::time::Instant). So on Linux, a process that was stopped finds out at once that it was silent for too long. After a
 /// whole machine was suspended, only the first ping finds that out.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {

@@ -22,7 +22,7 @@ use crate::{
 /// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
 ///
 /// The methods are those of the blocking [`NamedLockExt`](crate::NamedLockExt), with async closures. The closure gets the same
-/// connection. The futures are `Send` and may be dropped at any moment: see [Cancellation](super#cancellation).
+/// connection. The futures are `Send` and may be dropped at any moment: see [Cancellation](crate::nonblocking#cancellation).
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///

@@ -45,7 +45,7 @@ use crate::{
 ///
 /// # When the lock is lost
 ///
-/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](NamedLockError::Lost), even if the
+/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](crate::NamedLockError::Lost), even if the
 /// session turns out to live. The loss is noticed
 ///
 /// * within one interval, if the session was killed, the server has ended, or the connection was closed;

@@ -121,7 +121,7 @@ impl NamedLock {
     /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
     ///
     /// [`NamedLock::run`](crate::NamedLock::run) says what is promised and what is not. If the future is dropped, see
-    /// [Cancellation](super#cancellation).
+    /// [Cancellation](crate::nonblocking#cancellation).
     ///
     /// # Errors
     ///
