@@ -44,10 +44,10 @@ check_the_rest() {
     done
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
-    step "recipes: formatting" cargo fmt --manifest-path tests/recipes/Cargo.toml --check
-    step "recipes: lints" cargo clippy --manifest-path tests/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
+    step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
+    step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
     for server in "${servers[@]}"; do
-        step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/recipes/Cargo.toml --target-dir "$target/recipes"
+        step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$target/recipes"
     done
     if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
     if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi

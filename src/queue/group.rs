@@ -1,4 +1,4 @@
-//! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by `tests/queue-model`.
+//! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by `tests/models/queue`.
 //!
 //! A lock that is handed off from section to section is held by one session, which acquires it once. If the server says that this session
 //! holds the lock, then the session has held it since the grant. So one answer proves all hand-offs before it.

@@ -1,4 +1,4 @@
-//! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by `tests/queue-model`.
+//! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by `tests/models/queue`.
 
 use std::{
     collections::{BTreeMap, HashMap},

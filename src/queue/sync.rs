@@ -1,4 +1,4 @@
-//! The primitives of the queue. Its model (`tests/queue-model`) replaces them by loom's.
+//! The primitives of the queue. Its model (`tests/models/queue`) replaces them by loom's.
 
 use std::{
     sync::PoisonError,

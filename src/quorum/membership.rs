@@ -1,4 +1,4 @@
-//! Which nodes count as held while the closure runs. No I/O, no clock and no thread, and so model-checked by `tests/quorum-model`.
+//! Which nodes count as held while the closure runs. No I/O, no clock and no thread, and so model-checked by `tests/models/quorum`.
 
 use super::{node_set::NodeSet, protocol::Rules};
 

@@ -1,5 +1,5 @@
 //! The protocol of a quorum: what is asked of which node, and when that is a lock. No I/O, no clock and no thread, and so model-checked
-//! by `tests/quorum-model`.
+//! by `tests/models/quorum`.
 //!
 //! The nodes are in the order of their names, which is the same for all clients. A round asks some of them at once. When each has answered, or
 //! counts as [`Out`](Answer::Out), the next round follows.

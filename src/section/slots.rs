@@ -1,4 +1,4 @@
-//! Slots behind a turnstile. Model-checked by `tests/permit-model`.
+//! Slots behind a turnstile. Model-checked by `tests/models/permits`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -4,6 +4,8 @@
 mod checks;
 mod crash;
 mod errors;
+#[cfg(feature = "async")]
+mod nonblocking;
 mod processes;
 mod stage;
 mod struck;

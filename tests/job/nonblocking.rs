@@ -1,12 +1,6 @@
 //! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was dropped is not
 //! closed before `DROP DATABASE` waits for its transaction.
 
-#[path = "../nonblocking/stage.rs"]
-mod stage;
-#[expect(unused, reason = "shared with the suite `nonblocking`")]
-#[path = "../nonblocking/world.rs"]
-mod world;
-
 use std::{fmt, time::Duration};
 
 use diesel::{connection::SimpleConnection as _, result::Error, sql_query, sql_types::Text};
@@ -20,14 +14,14 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    nonblocking::{
+        LONG, begin, drop_once, id, number,
+        polling::{connect_slowly_to, connect_to, is_marked, polled},
+    },
     striking::Striking,
     world::{assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
 };
 
-use self::{
-    stage::{connect_slowly_to, connect_to, is_marked, polled},
-    world::{LONG, begin, drop_once, id, number},
-};
 use crate::database::{
     DAY, Database, HOUR, MINUTE, NEVER_AGAIN, RAN, SHORT_WAIT_TIMEOUT, clock_at, database, database_with_ledger,
     not_before, outlast_wait_timeout, time,

@@ -2,6 +2,8 @@
 
 mod campaigns;
 mod losses;
+#[cfg(feature = "async")]
+mod nonblocking;
 mod processes;
 mod stage;
 mod terms;

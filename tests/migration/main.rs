@@ -2,6 +2,8 @@
 
 mod failures;
 mod locks;
+#[cfg(feature = "async")]
+mod nonblocking;
 mod process;
 mod race;
 mod revert;

@@ -14,14 +14,14 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{
+        LONG, Number, bb8_of, connect, deadpool_of, drop_once, id, number,
+        polling::{connect_slowly_to, polled},
+        table,
+    },
     world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, wait_until},
 };
 use tokio::runtime::Runtime;
-
-use crate::{
-    stage::{connect_slowly_to, polled},
-    world::{LONG, Number, bb8_of, connect, deadpool_of, drop_once, id, number, table},
-};
 
 /// Only what the session's end can bring: the connection is refused by the next section.
 async fn assert_refused<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {

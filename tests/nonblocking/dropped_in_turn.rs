@@ -12,10 +12,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{begin, number},
     world::{SOON, fresh, get_lock, release_lock},
 };
-
-use crate::world::{begin, number};
 
 /// Polls a future, and drops it as it waits for the so-manieth time, from 0. `None` if it was dropped.
 async fn drop_at<T>(wait: u32, future: impl Future<Output = T>) -> Option<T> {
@@ -91,7 +90,7 @@ async fn by_a_guard_in_turn<P: ConnectionPool<Db>>(pool: P) {
     drop_at_each(locks.pool(), &name, section).await;
 }
 
-crate::world::on_either_pool! {
+testkit::nonblocking::on_either_pool! {
     a_section_is_dropped_at_each_await => in_turn(1);
     a_guard_is_dropped_at_each_await => by_a_guard_in_turn(1);
 }

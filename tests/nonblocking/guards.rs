@@ -10,14 +10,13 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number},
     world::{
         SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
         wait_until,
     },
 };
 use tokio::runtime::Runtime;
-
-use crate::world::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number};
 
 async fn is_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
     let (name, id) = (fresh("guard"), id(&mut conn).await);
@@ -82,7 +81,7 @@ async fn a_lock_that_is_busy_gives_the_connection_back() {
         NamedLockError::Timeout { holder: Some(holder), .. } => assert_eq!(holder.connection_id.get(), elsewhere.id),
         other => panic!("{other:?}"),
     }
-    assert_eq!(crate::world::id(&mut conn).await, id);
+    assert_eq!(testkit::nonblocking::id(&mut conn).await, id);
 }
 
 #[tokio::test]
@@ -126,7 +125,7 @@ async fn a_guard_that_is_forgotten_is_in_no_pool() {
     let id = guard.connection_id().get();
     mem::forget(guard);
     let mut conn = pool.get().await.unwrap();
-    assert_ne!(crate::world::id(&mut conn).await, id);
+    assert_ne!(testkit::nonblocking::id(&mut conn).await, id);
     let second = tokio::time::timeout(Duration::from_millis(300), pool.get()).await;
     assert!(second.is_err(), "its connection stays out");
     assert_eq!(holder(&name), Some(id));

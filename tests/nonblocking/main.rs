@@ -2,23 +2,13 @@
 
 mod dropped;
 mod dropped_in_turn;
-#[cfg(feature = "fence")]
-mod fence;
 mod guards;
-mod leadership;
-#[cfg(feature = "migrations")]
-mod migration;
 mod mobc;
-#[cfg(feature = "operator")]
-mod operator;
-mod out_of_step;
-mod pool;
+mod out_of_sync;
 mod round_trips;
 mod sections;
-mod stage;
 mod statements;
 mod storm;
 mod struck;
 mod watched;
-mod world;
 mod wrapper;

@@ -7,10 +7,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    nonblocking::{LONG, Manager, drop_once, id},
     world::{SOON, assert_free, assert_free_soon, fresh, holder, is_alive, server, wait_until},
 };
-
-use crate::world::{LONG, Manager, drop_once, id};
 
 fn mobc_of_one() -> mobc::Pool<AsyncDbConnection> {
     mobc::Builder::new().max_open(1).get_timeout(Some(SOON)).build(Manager::new(server().tcp_url()))

@@ -8,11 +8,10 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    nonblocking::{LONG, bb8_of, connect, until},
     world::{SOON, fresh, hold_elsewhere},
 };
 use tokio::join;
-
-use crate::world::{LONG, bb8_of, connect, until};
 
 #[derive(QueryableByName)]
 struct Counter {

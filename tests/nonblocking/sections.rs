@@ -17,10 +17,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, until},
     world::{SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill},
 };
-
-use crate::world::{bb8_of, begin, connect, deadpool_of, id, number, until};
 
 #[tokio::test]
 async fn the_closure_runs_on_the_session_that_holds_the_lock() {

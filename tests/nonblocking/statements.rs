@@ -8,16 +8,14 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{Number, bb8_of, connect, deadpool_of, table},
     world::{SOON, assert_free_soon, fresh},
 };
 
-use crate::{
-    storm::{
-        cut::Cut,
-        source::{Plain, Source},
-        work::{ROWS, assert_answers},
-    },
-    world::{Number, bb8_of, connect, deadpool_of, table},
+use crate::storm::{
+    cut::Cut,
+    source::{Plain, Source},
+    work::{ROWS, assert_answers},
 };
 
 const SECTIONS: usize = 150;

@@ -9,13 +9,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    nonblocking::{begin, connect, id, number, polling::connect_to, until},
     striking::Striking,
     world::{SOON, assert_free, fresh, holder, is_alive, server},
-};
-
-use crate::{
-    stage::connect_to,
-    world::{begin, connect, id, number, until},
 };
 
 type Outcome<T> = Result<T, NamedLockError>;

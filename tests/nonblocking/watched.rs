@@ -9,12 +9,11 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    nonblocking::{LONG, bb8_of, connect},
     proxy::Proxy,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, kill, server, wait_until},
 };
 use tokio::time::timeout;
-
-use crate::world::{LONG, bb8_of, connect};
 
 const OFTEN: Duration = Duration::from_millis(50);
 

@@ -7,12 +7,11 @@ use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use testkit::{
     backend::AsyncDbConnection,
+    nonblocking::polling::for_the_driver,
     striking::Striking,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, id, kill, number, server},
 };
 use tokio::task::spawn_blocking;
-
-use crate::stage::for_the_driver;
 
 type Wrapper = AsyncConnectionWrapper<AsyncDbConnection>;
 

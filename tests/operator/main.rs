@@ -10,6 +10,8 @@ mod group;
 mod haproxy;
 mod killed;
 mod listing;
+#[cfg(feature = "async")]
+mod nonblocking;
 mod privileges;
 mod proxies;
 mod proxy;

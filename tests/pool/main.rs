@@ -6,6 +6,8 @@ mod guards;
 mod hand_off;
 mod line;
 mod nested;
+#[cfg(all(feature = "bb8", feature = "deadpool"))]
+mod nonblocking;
 mod queueing;
 mod stale;
 mod struck;

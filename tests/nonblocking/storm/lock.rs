@@ -6,9 +6,10 @@ use std::sync::{
 };
 
 use diesel_async::SimpleAsyncConnection;
-use testkit::world::fresh;
-
-use crate::world::{connect, table};
+use testkit::{
+    nonblocking::{connect, table},
+    world::fresh,
+};
 
 pub struct Lock {
     pub name: String,

@@ -17,7 +17,10 @@ use std::{
     time::Duration,
 };
 
-use testkit::world::{PATIENCE, SOON, assert_free_soon};
+use testkit::{
+    nonblocking::{bb8_of, deadpool_of, id},
+    world::{PATIENCE, SOON, assert_free_soon},
+};
 use tokio::{
     runtime::Builder,
     task::spawn_blocking,
@@ -32,7 +35,6 @@ use self::{
     witness::{Dropped, Witness},
     work::{Work, assert_answers},
 };
-use crate::world::{bb8_of, deadpool_of, id};
 
 const TASKS: usize = 6;
 /// Fewer than there are tasks.

@@ -2,9 +2,10 @@
 
 use diesel_async::pooled_connection::{bb8, deadpool};
 use diesel_named_lock::nonblocking::OwnedConnection;
-use testkit::backend::{AsyncDbConnection, Db};
-
-use crate::world::connect;
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    nonblocking::connect,
+};
 
 pub trait Source: Send + Sync + 'static {
     type Conn: OwnedConnection<Db>;

@@ -9,10 +9,13 @@ use diesel_named_lock::{
     nonblocking::{NamedLock, NamedLockConnection, NamedLockExt},
 };
 use futures_core::Stream;
-use testkit::{backend::Db, world::SOON};
+use testkit::{
+    backend::Db,
+    nonblocking::{Number, number},
+    world::SOON,
+};
 
 use super::lock::Lock;
-use crate::world::{Number, number};
 
 /// 200 kB.
 pub const ROWS: &str = "SELECT CAST(ID AS SIGNED) AS number, REPEAT('x', 1000) AS pad FROM information_schema.COLLATIONS WHERE ID > 0 LIMIT 200";

@@ -20,16 +20,12 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    nonblocking::{LONG, id, number, on_either_pool, polling::polled, until},
     world::{SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state},
 };
 use tokio::{
     sync::{Mutex, oneshot},
     task::JoinSet,
-};
-
-use crate::{
-    stage::polled,
-    world::{LONG, id, number, on_either_pool, until},
 };
 
 #[derive(Debug, Default)]

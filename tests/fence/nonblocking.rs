@@ -12,13 +12,12 @@ use diesel_named_lock::{
 use testkit::{
     backend::{AsyncDbConnection, Db},
     database::{Database, database},
+    nonblocking::{
+        begin, number,
+        polling::{connect_slowly_to, connect_to, is_marked, polled},
+    },
     striking::Striking,
     world::{SOON, assert_free_soon, fresh},
-};
-
-use crate::{
-    stage::{connect_slowly_to, connect_to, is_marked, polled},
-    world::{begin, number},
 };
 
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");

@@ -18,6 +18,6 @@ pub(crate) fn target_folders() -> impl Iterator<Item = PathBuf> {
     let above_it = program.ancestors().skip(1).map(Path::to_owned).collect::<Vec<_>>();
     // The program of a doc test is in a temporary folder.
     let told = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
-    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
+    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
     above_it.into_iter().chain(told).chain([usual])
 }

@@ -13,15 +13,14 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    nonblocking::{
+        bb8_of, connect, id, number,
+        polling::{connect_slowly_to, connect_to, is_marked, polled},
+    },
     striking::Striking,
     world::{self, SOON, assert_free_soon, fresh, hold_elsewhere, is_mysql, server, wait_until_waiting},
 };
 use tokio::time::timeout;
-
-use crate::{
-    stage::{connect_slowly_to, connect_to, is_marked, polled},
-    world::{bb8_of, connect, id, number},
-};
 
 /// To the shared server, which lists its locks: MariaDB by its plugin.
 async fn operator() -> AsyncDbConnection {

@@ -11,18 +11,21 @@ use diesel::{
 use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
-    nonblocking::{NamedLockConnection, NamedLockExt, pool::ConnectionPool, pool::NamedLockPool},
+    nonblocking::{
+        NamedLockConnection, NamedLockExt,
+        pool::{ConnectionPool, NamedLockPool},
+    },
 };
 use testkit::{
     backend::Db,
+    nonblocking::{
+        Number, bb8_of, connect, deadpool_of, number,
+        polling::{connect_slowly_to, polled},
+        table,
+    },
     world::{SOON, assert_free_soon, fresh, server},
 };
 use tokio::{sync::Notify, time::timeout};
-
-use crate::{
-    stage::{connect_slowly_to, polled},
-    world::{Number, bb8_of, connect, deadpool_of, number, table},
-};
 
 /// More than anybody reads within the time limit of a release.
 const MANY_ROWS: &str =

@@ -3,9 +3,9 @@
 //!
 //! Bounded to three preemptions; `LOOM_MAX_PREEMPTIONS` sets another bound. With fewer, not all outcomes are reached.
 
-#[path = "../../../src/queue/group.rs"]
+#[path = "../../../../src/queue/group.rs"]
 mod group;
-#[path = "../../../src/queue/line.rs"]
+#[path = "../../../../src/queue/line.rs"]
 mod queue;
 mod sync;
 mod world;

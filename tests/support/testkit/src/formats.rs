@@ -9,7 +9,8 @@ pub const FIRST_RELEASE: &str = "491ff8d";
 pub const RELEASES: [&str; 2] = [FIRST_RELEASE, "915f84b"];
 
 pub fn migrations_of(release: &str) -> FileBasedMigrations {
-    FileBasedMigrations::from_path(format!("{}/../formats/{release}", env!("CARGO_MANIFEST_DIR"))).expect("a release")
+    FileBasedMigrations::from_path(format!("{}/../../formats/{release}", env!("CARGO_MANIFEST_DIR")))
+        .expect("a release")
 }
 
 /// Returns a database that this release has migrated and used. The last token of `report` is 3.
@@ -17,7 +18,7 @@ pub fn database_of(release: &str) -> Database {
     let database = database();
     let mut conn = database.connect();
     conn.run_pending_migrations(migrations_of(release)).expect("the migrations of a release");
-    conn.batch_execute(include_str!("../../formats/rows.sql")).expect("rows");
+    conn.batch_execute(include_str!("../../../formats/rows.sql")).expect("rows");
     database
 }
 

@@ -1,4 +1,6 @@
-//! Async connections, and pools of them. Who looks on uses the blocking ones of `testkit`.
+//! Async connections, and pools of them. Observers use blocking connections.
+
+pub mod polling;
 
 use std::time::Duration;
 
@@ -7,12 +9,12 @@ use diesel_async::{
     AsyncConnection, RunQueryDsl, TransactionManager,
     pooled_connection::{AsyncDieselConnectionManager, bb8, deadpool},
 };
-use diesel_named_lock::nonblocking::NamedLockConnection;
-use testkit::{
+use tokio::time::{sleep, timeout};
+
+use crate::{
     backend::{AsyncDbConnection, Db},
     world::{PATIENCE, fresh, server},
 };
-use tokio::time::{sleep, timeout};
 
 pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 
@@ -40,11 +42,11 @@ pub struct Number {
 }
 
 /// The one number that a query `SELECT … AS number` answers.
-pub async fn number<C: NamedLockConnection<Db>>(conn: &mut C, query: &str) -> i64 {
+pub async fn number<C: AsyncConnection<Backend = Db>>(conn: &mut C, query: &str) -> i64 {
     sql_query(query).get_result::<Number>(conn).await.unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
-pub async fn id<C: NamedLockConnection<Db>>(conn: &mut C) -> u64 {
+pub async fn id<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> u64 {
     number(conn, "SELECT CONNECTION_ID() AS number").await as u64
 }
 
@@ -62,12 +64,12 @@ pub async fn drop_once<F: Future>(future: F, what: &str, condition: impl Fn() ->
 }
 
 /// Begins a transaction, or a savepoint inside one, and leaves it open.
-pub async fn begin<C: NamedLockConnection<Db>>(conn: &mut C) -> QueryResult<()> {
+pub async fn begin<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> QueryResult<()> {
     C::TransactionManager::begin_transaction(conn).await
 }
 
 /// A new table with one column, `n`. It is gone with the server.
-pub async fn table<C: NamedLockConnection<Db>>(conn: &mut C) -> String {
+pub async fn table<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> String {
     let table = format!("test.{}", fresh("table"));
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).await.expect("CREATE TABLE");
     table
@@ -78,19 +80,20 @@ pub async fn until(what: &str, done: impl Fn() -> bool) {
 }
 
 /// The same cases on bb8 and on deadpool.
+#[macro_export]
 macro_rules! on_either_pool {
     ($($case:ident => $run:ident($size:expr);)*) => {$(
         mod $case {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn on_bb8() {
-                super::$run(crate::world::bb8_of($size).await).await;
+                super::$run($crate::nonblocking::bb8_of($size).await).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn on_deadpool() {
-                super::$run(crate::world::deadpool_of($size)).await;
+                super::$run($crate::nonblocking::deadpool_of($size)).await;
             }
         }
     )*};
 }
-pub(crate) use on_either_pool;
+pub use on_either_pool;

@@ -9,12 +9,11 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
+    nonblocking::{connect, id, until},
     round_trips::last_statement,
     world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill},
 };
 use tokio::{sync::mpsc, time::timeout};
-
-use crate::world::{connect, id, until};
 
 fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
     let connect = || async { ConnectionResult::Ok(connect().await) };

@@ -11,8 +11,9 @@ use std::{
 };
 
 use diesel_async::{AsyncConnection, TransactionManager};
-use testkit::backend::AsyncDbConnection;
 use url::Url;
+
+use crate::backend::AsyncDbConnection;
 
 pub async fn connect_to(url: &str) -> AsyncDbConnection {
     AsyncDbConnection::establish(&for_the_driver(url)).await.expect("an async connection")

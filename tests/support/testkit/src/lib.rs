@@ -6,6 +6,8 @@ pub mod clusters;
 pub mod database;
 pub mod formats;
 pub mod logged;
+#[cfg(feature = "all-connections")]
+pub mod nonblocking;
 pub mod program;
 pub mod proxy;
 pub mod round_trips;
