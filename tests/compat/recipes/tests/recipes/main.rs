@@ -1,6 +1,8 @@
 //! Sections in the pools and connections of other crates, on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod async_bb8_diesel;
+#[path = "../../../../bounds.rs"]
+mod bounds;
 mod deadpool_diesel;
 mod diesel_tracing;
 mod multi_connection;
