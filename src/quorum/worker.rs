@@ -255,8 +255,11 @@ where
                 found.place.0, before.0
             ));
         }
-        self.timeouts = Some(found.timeouts);
-        if let Err(error) = ready(shorten_timeouts::<Blocking, _>(&mut conn, found.timeouts, self.common.limit)) {
+        // Timeouts that are short enough need not be set or restored.
+        self.timeouts = Some(found.timeouts).filter(|&now| now != now.at_most(self.common.limit.seconds()));
+        if self.timeouts.is_some()
+            && let Err(error) = ready(shorten_timeouts::<Blocking, _>(&mut conn, found.timeouts, self.common.limit))
+        {
             self.discard(conn);
             return failed(error);
         }

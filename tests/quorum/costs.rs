@@ -1,7 +1,10 @@
 //! What a section costs, counted by the servers.
 
-use diesel::r2d2::Pool;
-use diesel_named_lock::quorum::QuorumError;
+use diesel::r2d2::{Builder, Pool};
+use diesel_named_lock::{
+    IdleLimit,
+    quorum::{Quorum, QuorumError},
+};
 use testkit::{
     round_trips::asked,
     world::{Manager, PATIENCE, SOON, fresh, wait_until},
@@ -9,12 +12,20 @@ use testkit::{
 
 use crate::stage::*;
 
-/// The check-out's test, where it leads, its limit; the lock; the release; the limit as it was.
-const ROUND_TRIPS: i64 = 6;
-
+/// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the limit.
 #[test]
 fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_nothing() {
-    let pool = |url| Pool::builder().max_size(1).connection_timeout(SOON).build(Manager::new(url)).unwrap();
+    assert_round_trips(6, Pool::builder);
+}
+
+#[test]
+fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
+    let limit = IdleLimit::new(Quorum::<Manager>::DEFAULT_IDLE_LIMIT).unwrap();
+    assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)));
+}
+
+fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>) {
+    let pool = |url| builder().max_size(1).connection_timeout(SOON).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
     let (quorum, lock) =
         (nodes_of(&pools).answer_within(PATIENCE).build().unwrap(), lock(&fresh("counted")).wait_forever());
@@ -33,6 +44,6 @@ fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_
             let [first, second, third] = [first, second, third].map(|counts| which(&counts[node]));
             third - second - (second - first)
         };
-        assert_eq!((added(|counts| counts.0), added(|counts| counts.1)), (ROUND_TRIPS, 0), "on {}", NAMES[node]);
+        assert_eq!((added(|counts| counts.0), added(|counts| counts.1)), (expected, 0), "on {}", NAMES[node]);
     }
 }

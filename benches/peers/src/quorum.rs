@@ -6,7 +6,7 @@ use diesel::{
     r2d2::{ConnectionManager, Pool},
 };
 use diesel_named_lock::{
-    NamedLock, NamedLockError,
+    IdleLimit, NamedLock, NamedLockError,
     quorum::{Quorum, QuorumError},
 };
 use test_server::{Product, Server};
@@ -28,12 +28,21 @@ pub fn measure() -> Vec<Figure> {
     let tables = [("Quorum, Unix sockets", near), ("Quorum, 1 ms a round trip", far)];
     tables
         .iter()
-        .flat_map(|(table, urls)| time(table, &servers[0], &mut [one_server(&urls[0]), quorum(urls)]))
+        .flat_map(|(table, urls)| {
+            let plain = quorum("a quorum of three", urls, pool);
+            let limited = quorum("the same, pools with IdleLimit", urls, limited_pool);
+            time(table, &servers[0], &mut [one_server(&urls[0]), plain, limited])
+        })
         .collect()
 }
 
 fn pool(url: &str) -> Pool<Manager> {
     Pool::builder().max_size(4).min_idle(Some(0)).build(Manager::new(url)).expect("a pool")
+}
+
+fn limited_pool(url: &str) -> Pool<Manager> {
+    let limit = Box::new(IdleLimit::new(Quorum::<Manager>::DEFAULT_IDLE_LIMIT).expect("a valid limit"));
+    Pool::builder().max_size(4).min_idle(Some(0)).connection_customizer(limit).build(Manager::new(url)).expect("a pool")
 }
 
 fn one_server(url: &str) -> Contender {
@@ -44,11 +53,11 @@ fn one_server(url: &str) -> Contender {
     })
 }
 
-fn quorum(urls: &[String; 3]) -> Contender {
+fn quorum(title: &'static str, urls: &[String; 3], pool: fn(&str) -> Pool<Manager>) -> Contender {
     let nodes = ["a", "b", "c"].into_iter().zip(urls);
     let quorum = nodes.fold(Quorum::builder(), |quorum, (name, url)| quorum.node(name, pool(url)));
     let quorum = quorum.build().expect("three nodes");
-    timed("a quorum of three", move || quorum.run(&LOCK, |_| Ok::<_, QuorumError>(())).expect("a section"))
+    timed(title, move || quorum.run(&LOCK, |_| Ok::<_, QuorumError>(())).expect("a section"))
 }
 
 fn timed(title: &'static str, section: impl Fn() + 'static) -> Contender {
