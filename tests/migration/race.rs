@@ -95,7 +95,9 @@ fn what_is_pending_is_found_out_inside_the_lock() {
     let mut late = Process::start(&database, &migrations);
     late.go();
     wait_until_waiting(late.connection_id);
-    let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&database.url).unwrap();
+    // This function is for the backend `Mysql`, whichever is under test.
+    let url = database.url.replacen("mariadb://", "mysql://", 1);
+    let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&url).unwrap();
     let ran = migration::run_pending(&mut conn, source(&migrations)).unwrap();
     assert_eq!(texts(ran), ["1", "2", "3"]);
     drop(elsewhere);
