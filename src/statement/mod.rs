@@ -33,7 +33,7 @@ pub(crate) trait Scripted {}
 impl<T> Scripted for T {}
 
 /// A query with one row for an answer: its columns, what follows them, and what the row means. A driver sends it inside a
-/// [`select`].
+/// [`Select`].
 pub(crate) trait Statement: Query + Sql + Scripted {
     type Row: FromRow<Self::SqlType>;
     type Answer: 'static;
