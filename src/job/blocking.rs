@@ -103,9 +103,9 @@ impl SingletonJob {
             Err(skip) => return skip.outcome(),
         };
         // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
-        held_lock.roll_back_raw(self.has_ledger());
+        held_lock.hold().roll_back_raw(self.has_ledger());
         let ran = self.run_locked(&mut held_lock, autocommits, work);
-        held_lock.roll_back_raw(self.has_ledger() && ran.is_err());
+        held_lock.hold().roll_back_raw(self.has_ledger() && ran.is_err());
         let section = held_lock.finish(ran).1;
         self.released(section.value, section.error)
     }

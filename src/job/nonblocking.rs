@@ -212,7 +212,7 @@ impl SingletonJob {
             };
             let ran = caught(run_locked(&job, &mut held_lock, autocommits, work)).await;
             // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
-            held_lock.roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+            held_lock.hold().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
             let section = held_lock.finish(ran).await.section;
             job.released(section.value.unwrap_or_else(|panic| resume_unwind(panic)), section.error)
         }

@@ -325,7 +325,7 @@ where
             Ok(found) => {
                 // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
                 if let Some(before) = self.timeouts.take() {
-                    guard.restore_later(before);
+                    guard.held_lock_mut().hold().restore_later(before);
                 }
                 self.seat = Seat::Lent(guard.connection_id(), self.asked);
                 (self.is_unanswered, self.reached) = (false, Instant::now());

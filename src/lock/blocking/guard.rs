@@ -12,8 +12,6 @@ use super::{
     section::{self, HeldLock},
     transaction::transaction,
 };
-#[cfg(feature = "quorum")]
-use crate::statement::session::Timeouts;
 use crate::{
     driver::status::AnyConnection,
     error::{
@@ -202,12 +200,6 @@ impl<C: AnyConnection> NamedLockGuard<C> {
             None => Ok(conn),
             Some(error) => Err(GuardError { conn, error }),
         }
-    }
-
-    /// The session had these timeouts before. They are restored after the release.
-    #[cfg(feature = "quorum")]
-    pub(crate) fn restore_later(&mut self, before: Timeouts) {
-        self.held_lock_mut().restore_later(before);
     }
 
     /// The error of a transaction that is open, or may be: Diesel does not know of a connection that is marked broken.

@@ -10,8 +10,6 @@ use diesel::result::QueryResult;
 use log::warn;
 use scopeguard::{OnUnwind, ScopeGuard};
 
-#[cfg(feature = "quorum")]
-use crate::statement::session::Timeouts;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
@@ -78,12 +76,6 @@ impl<P: Connection> HeldLock<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Target) -> T) -> Section<T> {
         let value = work(self.conn());
         self.finish(value).1
-    }
-
-    /// Whether the end of the section also rolls back a transaction that raw SQL has begun.
-    #[cfg(feature = "job")]
-    pub(crate) fn roll_back_raw(&mut self, rolls_back: bool) {
-        self.guarded.1.roll_back_raw(rolls_back);
     }
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
@@ -165,12 +157,6 @@ impl<P: Connection> HeldLock<P> {
         restore_timeouts(&mut **conn, hold);
         let (conn, hold) = self.disarm();
         (conn, hold, Section { value, waited, held, error })
-    }
-
-    /// The session had these timeouts before. They are restored after the release.
-    #[cfg(feature = "quorum")]
-    pub(crate) fn restore_later(&mut self, before: Timeouts) {
-        self.guarded.1.restore_later(before);
     }
 
     /// Ends the section without a release. The locks are kept for the next section on this connection.

@@ -95,12 +95,6 @@ impl<P: Connection> HeldLock<P> {
         }
     }
 
-    /// Whether the end of the section also rolls back a transaction that raw SQL has begun.
-    #[cfg(feature = "job")]
-    pub(crate) fn roll_back_raw(&mut self, rolls_back: bool) {
-        self.armed.parts().1.roll_back_raw(rolls_back);
-    }
-
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> HeldLock<&mut P::Target> {
