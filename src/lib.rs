@@ -71,6 +71,11 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+#[cfg(all(feature = "cli", not(unix)))]
+compile_error!(
+    "the program `named-lock` (feature `cli`) needs a Unix system; on Windows, use WSL. The library works without this feature"
+);
+
 #[cfg(all(feature = "blocking", feature = "fence", feature = "job", feature = "operator"))]
 mod deprecated;
 #[cfg(any(doc, doctest))]

@@ -10,7 +10,7 @@ private_server_tests=(
 )
 feature_suites=(quorum cli operator "${portable_suites[@]}")
 # The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
-expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: storm:: unreachable_for_the_idle_limit)
+expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit)
 
 # Always named together: with others, Cargo would build their dependencies once more, with other features.
 packages=(--package diesel-named-lock --package test-server)
