@@ -7,7 +7,6 @@ use std::{
     any::TypeId,
     collections::BTreeMap,
     marker::PhantomData,
-    ops::DerefMut,
     pin::pin,
     sync::{Mutex, PoisonError},
     task::{Context, Poll, Waker},
@@ -21,7 +20,10 @@ use diesel::{
 use diesel_async::{AsyncConnectionCore, SimpleAsyncConnection};
 use tokio::task::{consume_budget, unconstrained};
 
-use super::status::nonblocking::AnyConnection;
+use super::{
+    access::{Access, Reborrowed},
+    status::nonblocking::AnyConnection,
+};
 use crate::statement::{
     backend::{NamedLockBackend, Sql},
     session::kill_own,
@@ -56,28 +58,28 @@ impl<C: AnyConnection> Handle for C {
 }
 
 /// The connection of a section, with the statement that can close it.
-pub(crate) struct Closable<P: DerefMut> {
+pub(crate) struct Closable<P: Access> {
     pub(crate) conn: P,
     execute_without_values: Option<fn(&mut P::Target, usize)>,
     bind_count: usize,
 }
 
-impl<P: DerefMut> Closable<P> {
+impl<P: Access> Closable<P> {
     pub(crate) fn new(conn: P) -> Self {
         Self { conn, execute_without_values: None, bind_count: 0 }
     }
 
-    pub(crate) fn reborrow(&mut self) -> Closable<&mut P::Target> {
+    pub(crate) fn reborrow(&mut self) -> Closable<Reborrowed<'_, P>> {
         let Self { execute_without_values, bind_count, .. } = *self;
-        Closable { conn: &mut self.conn, execute_without_values, bind_count }
+        Closable { conn: Reborrowed(&mut self.conn), execute_without_values, bind_count }
     }
 }
 
-impl<P: DerefMut<Target: AnyConnection + Sized>> Handle for Closable<P> {
+impl<P: Access<Target: AnyConnection>> Handle for Closable<P> {
     type Conn = P::Target;
 
     fn conn(&mut self) -> &mut P::Target {
-        &mut self.conn
+        self.conn.connection()
     }
 
     fn remember<Q: Sql>(&mut self, query: &Q) {
@@ -95,8 +97,8 @@ impl<P: DerefMut<Target: AnyConnection + Sized>> Handle for Closable<P> {
         if let Some(execute) = self.execute_without_values {
             block_socket_io();
             // The first call may get no further than freeing an uncached statement.
-            execute(&mut self.conn, self.bind_count);
-            execute(&mut self.conn, self.bind_count);
+            execute(self.conn.connection(), self.bind_count);
+            execute(self.conn.connection(), self.bind_count);
         }
     }
 }

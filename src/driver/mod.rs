@@ -1,5 +1,6 @@
 //! The drivers, which send statements, and the access to Diesel's inner state.
 
+pub(crate) mod access;
 pub(crate) mod blocking;
 pub(crate) mod cache;
 #[cfg(feature = "async")]

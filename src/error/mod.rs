@@ -131,13 +131,15 @@ pub enum NamedLockError {
         connection_id: Option<ConnectionId>,
     },
 
-    /// A transaction is open: what it has read may be older than the lock. No I/O took place.
+    /// A transaction is open: what it has read may be older than the lock. The transaction is untouched.
+    ///
+    /// A [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not already hold it.
     ///
     /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections can be tested.
     #[error(
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data \
-         may be older than the lock: acquire the lock first, and begin inside its closure; in a test, replace \
-         `test_transaction` by `begin_test_transaction`"
+         may be older than the lock: acquire the lock first, and begin inside its closure; if an outer section \
+         holds it, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction`"
     )]
     #[non_exhaustive]
     OpenTransaction {

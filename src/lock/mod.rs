@@ -89,7 +89,7 @@ impl NamedLock {
 
     /// Creates a lock over several names: a section holds all of them or none.
     ///
-    /// They are acquired in one global order, so that no two such sections can wait for each other in a circle. One timeout covers all
+    /// They are acquired in one global order, so that no two such sections can deadlock. One timeout covers all
     /// of them. If one can't be acquired, those acquired before are released. At the end they are released in reverse. A name given twice
     /// counts once.
     ///
@@ -133,7 +133,7 @@ impl NamedLock {
         Self { slots: Some(slots.into()), ..Self::of(names) }
     }
 
-    /// Sets how long a section waits for the lock: on both servers never less, and at most 50 ms longer (tested from 1 ms to 1.5 s).
+    /// Sets how long a section waits for the lock. It never waits less. The server keeps the time, so a slow server or network adds to it.
     ///
     /// Defaults to [`DEFAULT_TIMEOUT`](Self::DEFAULT_TIMEOUT).
     ///
@@ -195,6 +195,9 @@ impl NamedLock {
     ///
     /// The inner section runs under the outer section's lock. It neither waits nor releases, and at its end it checks that the lock is
     /// still held. A lock that a `GET_LOCK` by hand acquired on this session is treated in the same way: it stays held.
+    ///
+    /// It may also run inside a transaction, if the session already holds every name. It neither commits nor rolls back that transaction, and
+    /// its own [`run_transaction`](Self::run_transaction) is a savepoint.
     ///
     /// Costs one round trip more. Several locks are acquired one by one, each after such a query.
     ///

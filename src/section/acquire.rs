@@ -5,7 +5,7 @@ use std::sync::Arc;
 use diesel::result::Error;
 
 use super::{
-    ask::{holds_lock, who_holds},
+    ask::{holds_lock, ping, who_holds},
     hold::Hold,
     idle_limit::limit_idle_time,
     kill::kill_holder,
@@ -76,7 +76,10 @@ impl Hold {
         conn: &mut C,
         request: &Request,
     ) -> Result<(), NamedLockError> {
-        check::<D, C>(conn, self.names.first())?;
+        match check::<D, C>(conn, self.names.first()) {
+            Err(NamedLockError::OpenTransaction { depth, .. }) if request.reentrant => self.outer_depth = depth,
+            checked => checked?,
+        }
         let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
             // Each further query would only wait for its time limit.
@@ -91,7 +94,8 @@ impl Hold {
             Err(NamedLockError::ConnectionSwapped { source, .. }) => was_in_doubt || source.is_some(),
             _ => false,
         };
-        if stays && !self.killed {
+        let is_marked = D::depth(conn).is_err();
+        if (stays || is_marked) && !self.killed {
             self.kill::<D, C>(conn).await;
         }
         if !self.killed {
@@ -104,7 +108,10 @@ impl Hold {
 
     async fn acquire_all<D: Driver<C>, C>(&mut self, conn: &mut C, request: &Request) -> Result<(), NamedLockError> {
         if let Some(limit) = request.idle_limit {
-            self.shorten_timeouts::<D, C>(conn, limit).await?;
+            self.shorten_timeouts::<D, C>(conn, limit, request.deadline).await?;
+        }
+        if self.outer_depth > 0 {
+            return self.reenter::<D, C>(conn, request).await;
         }
         if let Some(slots) = &request.slots {
             match slots.wanted {
@@ -160,14 +167,16 @@ impl Hold {
         &mut self,
         conn: &mut C,
         limit: IdleLimit,
+        deadline: Deadline,
     ) -> Result<(), NamedLockError> {
-        match limit_idle_time::<D, C>(conn, limit, &mut self.timeouts).await {
-            Ok(()) => Ok(()),
-            Err(source) => {
-                D::mark_broken(conn);
-                Err(NamedLockError::Broken { name: self.names.first().clone(), source })
-            }
+        let Err(source) = limit_idle_time::<D, C>(conn, limit, &mut self.timeouts).await else { return Ok(()) };
+        let name = self.names.first().clone();
+        // A healthy session is kept, because it may hold the lock of an outer section.
+        if !OutOfSync::is(&source) && ping::<D, C>(conn).await.is_ok() {
+            return Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) });
         }
+        D::mark_broken(conn);
+        Err(NamedLockError::Broken { name, source })
     }
 
     /// Asked before the acquire, so that one that is interrupted leaves no doubt whose lock it is.

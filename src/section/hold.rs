@@ -38,6 +38,8 @@ pub(crate) struct Hold {
     pub(super) slots: Option<Arc<Slots>>,
     /// Which of the names an outer section holds. They must not be released here.
     pub(super) borrowed: Vec<usize>,
+    /// How many transactions and savepoints were open when the section began. They belong to an outer section.
+    pub(super) outer_depth: u32,
     /// The timeouts of the session before an idle limit shortened them.
     pub(super) timeouts: Option<Timeouts>,
     /// The session was killed from within, and the connection marked.
@@ -58,6 +60,7 @@ impl Hold {
             was_not_held: false,
             slots: None,
             borrowed: Vec::new(),
+            outer_depth: 0,
             timeouts: None,
             killed: false,
             rolls_back_raw: false,
@@ -159,7 +162,6 @@ impl Hold {
 
     /// Kills the session, which frees its locks, and makes the pool close the connection. For a release that can't be confirmed.
     pub(super) async fn kill<D: Driver<C>, C>(&mut self, conn: &mut C) {
-        D::mark_broken(conn);
         kill_own::<D, C>(conn).await;
         // Only now, because a hook of the application may have panicked during the kill.
         self.killed = true;

@@ -36,7 +36,6 @@ pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
 /// Restores the timeouts. Kills the session if that fails, because timeouts so short would surprise the next user of the connection.
 pub(crate) async fn restore_timeouts<D: Driver<C>, C>(conn: &mut C, before: Timeouts) {
     if execute_with_retry::<D, C, _>(conn, SetTimeouts(before)).await.is_err() {
-        D::mark_broken(conn);
         kill_own::<D, C>(conn).await;
         warn!(target: TARGET, "a session was killed, since its timeouts could not be restored");
     }

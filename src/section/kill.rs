@@ -16,10 +16,12 @@ use crate::{
     statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
 };
 
-/// Kills the session of this connection, from within. Soon after, the server rolls back and frees the locks.
+/// Kills the session of this connection, from within, and marks the connection broken. Soon after, the server rolls back and frees the locks.
+/// A pool that ignores the mark finds the connection dead at its next checkout.
 ///
 /// This is best effort: if the connection is gone, its session is gone, too, or soon will be.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
+    D::mark_broken(conn);
     // `KILL QUERY` may strike this statement, too. And it returns an error even if it succeeds. Once the connection is gone, nothing more is
     // sent.
     let mut pauses = pauses();
@@ -79,7 +81,7 @@ async fn kill_without_majority<D: Driver<C>, C>(conn: &mut C, session: Connectio
     let allowed = D::batch(conn, allow).await.is_ok();
     let killed = D::execute(conn, Kill(session)).await;
     if allowed && batch_with_retry::<D, C>(conn, forbid).await.is_err() {
-        D::mark_broken(conn);
+        kill_own::<D, C>(conn).await;
     }
     killed
 }

@@ -17,6 +17,7 @@ pub(crate) mod idle_limit;
 pub(crate) mod kill;
 pub(crate) mod log_line;
 pub(crate) mod outcome;
+mod reentry;
 mod release;
 mod several;
 mod slots;

@@ -11,7 +11,7 @@ use super::{
     ask::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
     hold::Hold,
     idle_limit::restore_timeouts,
-    kill::kill_holder,
+    kill::{kill_holder, kill_own},
     log_line::TARGET,
 };
 use crate::{
@@ -65,13 +65,18 @@ impl Hold {
     /// Rolls back before the release, because afterwards the next holder could read what is not yet undone. If the closure put another
     /// connection in place of this one, returns its session: the transaction of that one must not be rolled back here.
     async fn roll_back<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<Option<ConnectionId>, NamedLockError> {
-        let depth = D::depth(conn);
-        let may_be_open = !matches!(depth, Ok(0)) || self.rolls_back_raw && !D::is_in_test_transaction(conn);
+        let depth = D::depth(conn).map(|depth| depth.saturating_sub(self.outer_depth));
+        let may_be_open = match depth {
+            Ok(0) => self.rolls_back_raw && !D::is_in_test_transaction(conn),
+            Ok(_) => true,
+            // A plain `ROLLBACK` would end the transaction of an outer section.
+            Err(_) => self.outer_depth == 0,
+        };
         if self.killed || self.held == 0 || !may_be_open {
             return Ok(None);
         }
         let rolled_back = match self.other_session::<D, C>(conn).await {
-            Ok(None) if matches!(depth, Ok(1..)) => roll_back_all::<D, C>(conn).await.map(|()| true),
+            Ok(None) if matches!(depth, Ok(1..)) => roll_back_to::<D, C>(conn, self.outer_depth).await.map(|()| true),
             Ok(None) => self.roll_back_unknown::<D, C>(conn).await,
             Ok(other) => return Ok(other),
             Err(source) => Err(source),
@@ -90,7 +95,7 @@ impl Hold {
     }
 
     /// Diesel does not know whether a transaction is open: raw SQL may have begun one, a `ROLLBACK` in the closure failed, or something else has
-    /// marked the connection broken, as migrations do. The mark stays. Returns whether a transaction was open.
+    /// marked the connection broken. The mark stays. Returns whether a transaction was open.
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let told = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
         let is_open = is_in_transaction::<D, C>(conn, told).await?;
@@ -213,7 +218,7 @@ impl Hold {
         };
         if killed.is_err() {
             // Behind a proxy, the other session may end with this connection.
-            D::mark_broken(conn);
+            kill_own::<D, C>(conn).await;
         }
         self.swapped(index, other, killed)
     }
@@ -260,16 +265,19 @@ where
     }
 }
 
-/// Rolls back whatever is open, through Diesel, as long as the depth falls.
-async fn roll_back_all<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
+/// Rolls back what is open beyond `outer_depth`, through Diesel, as long as the depth falls.
+async fn roll_back_to<D: Driver<C>, C>(conn: &mut C, outer_depth: u32) -> QueryResult<()> {
     loop {
         let depth = D::depth(conn)?;
-        if depth == 0 {
+        if depth <= outer_depth {
             return Ok(());
         }
         let Err(error) = D::roll_back_innermost(conn).await else { continue };
         // A savepoint that is gone, as after DDL, falls away.
         if !D::depth(conn).is_ok_and(|left| left < depth) {
+            if outer_depth > 0 {
+                return Err(error);
+            }
             // Diesel does not try its `ROLLBACK` again.
             roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
             D::set_no_transaction(conn);

@@ -53,7 +53,8 @@ impl Hold {
                 Duration::ZERO
             }
             Answer::HeldBefore if request.reentrant && wanted == 1 => {
-                return self.borrow_slot::<D, C>(conn, slots).await;
+                let is_borrowed = self.borrow_slot::<D, C>(conn, slots).await?;
+                return if is_borrowed { Ok(()) } else { Err(already_held(slots, self.session)) };
             }
             Answer::HeldBefore => return Err(already_held(slots, self.session)),
             Answer::UnderPseudoId => {
@@ -191,17 +192,21 @@ impl Hold {
         }
     }
 
-    /// The inner section runs under the slot of the outer one.
-    async fn borrow_slot<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) -> Result<(), NamedLockError> {
+    /// The inner section runs under the slot of the outer one. Returns whether there is one.
+    pub(super) async fn borrow_slot<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        slots: &Slots,
+    ) -> Result<bool, NamedLockError> {
         let held = self.first_held::<D, C>(conn, slots.slots(), self.session).await;
         match held {
             Ok(Some(slot)) => {
                 self.append(slots.slots()[slot].clone());
                 self.hold_next(slots, true);
                 self.borrowed.push(0);
-                Ok(())
+                Ok(true)
             }
-            Ok(None) => Err(already_held(slots, self.session)),
+            Ok(None) => Ok(false),
             Err(source) => {
                 // No lock is in doubt, but the connection is.
                 self.kill::<D, C>(conn).await;

@@ -309,7 +309,9 @@ fn no_healthy_session_is_killed_because_statements_were_struck() {
             // Asking before leaves no doubt.
             let has_no_answer = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
             let in_doubt = !case.reentrant && play.said.iter().any(has_no_answer);
-            assert!(in_doubt || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+            // A connection that a proxy spreads over two sessions is not healthy.
+            let is_spread = case.proxied.is_some() && matches!(ended, Ended::NotRun(NamedLockError::Broken { .. }));
+            assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
             if let Ended::Ran(error) = ended {
                 // One that was struck may have been the last, so that the next answer is "not held".
                 let release_was_struck = play.said.iter().any(|said| matches!(said, Said::Release(_, None)));

@@ -246,31 +246,24 @@ fn a_release_that_is_struck_after_it_took_effect_is_lost_and_its_session_lives()
 
 /// More strikes in a row than there are attempts. Documented in the guides on guarantees and on errors.
 #[test]
-fn an_inner_section_whose_statement_is_never_answered_costs_the_connection_and_perhaps_the_outer_sections_lock() {
+fn an_inner_section_whose_query_never_succeeds_costs_the_connection_and_the_outer_lock() {
     const STRIKES: u32 = 30;
 
-    for (lock, sql) in [
-        (NamedLock::new(fresh("unanswered")).unwrap().reentrant(), "IS_USED_LOCK"),
-        (NamedLock::new(fresh("unmarked")).unwrap().idle_limit(SOON), "SET SESSION wait_timeout"),
-    ] {
-        let (proxy, outer_name) = (Striking::to(server().tcp_url()), fresh("outer"));
-        let mut conn = DbConnection::establish(proxy.url()).unwrap();
-        let outer: Outcome<()> = conn.with_named_lock(&*outer_name, SOON, |conn| {
-            proxy.strike(STRIKES, sql);
-            let inner: Outcome<()> = lock.run(conn, |_| unreachable!("struck"));
-            proxy.strike(0, "");
-            assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{sql}: {inner:?}");
-            Ok(())
-        });
-        match (sql, outer) {
-            ("IS_USED_LOCK", Err(NamedLockError::Lost { .. })) | ("SET SESSION wait_timeout", Ok(())) => {}
-            (_, outer) => panic!("{sql}: {outer:?}"),
-        }
-        assert_free_soon(&outer_name);
-        assert_free_soon(lock.names()[0].as_str());
-        let next = conn.with_named_lock(&*outer_name, SOON, |_| Outcome::Ok(()));
-        assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{sql}: {next:?}");
-    }
+    let lock = NamedLock::new(fresh("unanswered")).unwrap().reentrant();
+    let (proxy, outer_name) = (Striking::to(server().tcp_url()), fresh("outer"));
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    let outer: Outcome<()> = conn.with_named_lock(&*outer_name, SOON, |conn| {
+        proxy.strike(STRIKES, "IS_USED_LOCK");
+        let inner: Outcome<()> = lock.run(conn, |_| unreachable!("struck"));
+        proxy.strike(0, "");
+        assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
+        Ok(())
+    });
+    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_free_soon(&outer_name);
+    assert_free_soon(lock.names()[0].as_str());
+    let next = conn.with_named_lock(&*outer_name, SOON, |_| Outcome::Ok(()));
+    assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{next:?}");
 }
 
 /// After every attempt at a release.

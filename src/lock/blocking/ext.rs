@@ -124,8 +124,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # }
     /// ```
     ///
-    /// The transaction takes six round trips, on top of the lock's two: Diesel sends `BEGIN` and `COMMIT` by `batch_execute`, which
-    /// switches several statements at once on before each and off after it.
+    /// [`NamedLock::prepared_transaction`] halves its round trips.
     ///
     /// # Errors
     ///
@@ -178,8 +177,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// A ping has no time limit. On a network that goes silent, it does not fail. Then this method returns (or resumes a panic of
-    /// `compute`) only when the network speaks again, or when the operating system gives the connection up. `compute` can ask
+    /// A ping has no time limit. In a network partition, it does not fail. Then this method returns (or resumes a panic of
+    /// `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can ask
     /// [`Watch::silent_for`].
     ///
     /// # Panics

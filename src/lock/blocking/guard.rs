@@ -70,6 +70,16 @@ impl NamedLock {
     /// }
     /// ```
     ///
+    /// Pass the connection by value. The error gives it back and is therefore not `Sync`, so for `anyhow` convert the error first:
+    ///
+    /// ```no_run
+    /// # use diesel_named_lock::{NamedLock, NamedLockError};
+    /// # fn import(lock: NamedLock, conn: diesel::MysqlConnection) -> anyhow::Result<()> {
+    /// let guard = lock.acquire(conn).map_err(NamedLockError::from)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Returns [`GuardError`], which has the connection and any [`NamedLockError`] for which

@@ -43,8 +43,8 @@ use crate::{
 ///
 /// # When it is dropped
 ///
-/// The pings stop and the guard is dropped, which releases the lock. On a network that goes silent, this waits only until the lock
-/// counts as lost. The thread drops the guard when the network speaks again.
+/// The pings stop and the guard is dropped, which releases the lock. In a network partition, this waits only until the lock
+/// counts as lost. The thread drops the guard when the network recovers.
 ///
 /// # What it does not promise
 ///
@@ -152,8 +152,8 @@ impl<G> WatchedGuard<G> {
 
     /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
     ///
-    /// Waits for the answer to a ping that is under way. On a network that goes silent, that lasts until the network speaks again, or the
-    /// operating system gives the connection up.
+    /// Waits for the answer to a ping that is under way. In a network partition, that lasts until the network recovers, or the
+    /// operating system closes the connection.
     ///
     /// # Panics
     ///

@@ -9,7 +9,7 @@ pub(crate) mod transaction;
 use self::transaction::transaction;
 use super::NamedLock;
 use crate::{
-    driver::status::AnyConnection,
+    driver::{access::Within, status::AnyConnection},
     error::NamedLockError,
     section::outcome::{Section, if_free},
 };
@@ -24,14 +24,14 @@ impl NamedLock {
     /// # What it does not promise
     ///
     /// * The lock dies with the session. A closure that does not touch the connection for long learns only at the end, by
-    ///   [`NamedLockError::Lost`], that it was not alone. Compute in
+    ///   [`NamedLockError::Lost`], that another session may have held the lock. Compute in
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     /// * It excludes only programs that acquire the same lock on the same server.
     /// * A transaction begun by raw SQL (`batch_execute("BEGIN")`, `SET autocommit = 0`) is invisible to Diesel, and so to this
     ///   crate. Commit it before the section ends.
     /// * If the closure releases the lock by hand and acquires it again, the lock was not held in between. Nothing reports that.
-    /// * The server keeps the timeout, and the release has none. On a network that goes silent, this method returns when the network
-    ///   speaks again, or when the operating system gives the connection up.
+    /// * The server keeps the timeout, and the release has none. In a network partition, this method returns when the network
+    ///   recovers, or when the operating system closes the connection.
     /// * A host that vanishes without closing its connection keeps the lock until the server gives up the session: after
     ///   `wait_timeout`, by default 8 hours. [`idle_limit`](Self::idle_limit) shortens it.
     /// * `process::exit` in the closure runs no clean-up. The lock is free when the process has ended.
@@ -61,6 +61,47 @@ impl NamedLock {
         F: FnOnce(&mut C) -> Result<T, E>,
     {
         self.section(conn, work)?.into_result()
+    }
+
+    /// Like [`run`](Self::run), for a connection inside a value of your own, such as an enum with `#[derive(MultiConnection)]`.
+    ///
+    /// The lock is held by the connection that `to_connection` finds in `outer`. `work` gets `outer`, so it can call your existing
+    /// functions. The guide shows [a pooled enum with SQLite and MySQL](crate::docs::pools#a-connection-inside-an-enum-or-a-struct).
+    ///
+    /// ```no_run
+    /// # use diesel::prelude::*;
+    /// # use diesel_named_lock::NamedLock;
+    /// struct Shop {
+    ///     conn: MysqlConnection,
+    /// }
+    ///
+    /// fn restock(shop: &mut Shop) -> QueryResult<usize> {
+    ///     diesel::sql_query("UPDATE stock SET amount = 10").execute(&mut shop.conn)
+    /// }
+    ///
+    /// fn restock_locked(shop: &mut Shop) -> QueryResult<usize> {
+    ///     NamedLock::new("shop:stock")?.run_within(shop, |shop| &mut shop.conn, restock)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run). `to_connection` is called several times. If it returns another connection after `work`,
+    /// the error is [`ConnectionSwapped`](NamedLockError::ConnectionSwapped).
+    ///
+    /// # Panics
+    ///
+    /// A panic of `to_connection` is passed on. If it panics because `work` has moved the connection out of `outer`, that connection holds
+    /// the lock until it is closed.
+    pub fn run_within<O, C, T, E, G, F>(&self, outer: &mut O, to_connection: G, work: F) -> Result<T, E>
+    where
+        O: ?Sized,
+        C: AnyConnection,
+        E: From<NamedLockError>,
+        G: FnMut(&mut O) -> &mut C,
+        F: FnOnce(&mut O) -> Result<T, E>,
+    {
+        section::run(Within { outer, to_connection }, self.locks().clone(), self.request()?, work)?.into_result()
     }
 
     /// Runs `work` if the lock is free. Does not wait, whatever the [`timeout`](Self::timeout): returns `Ok(None)` if another session holds
@@ -95,18 +136,7 @@ impl NamedLock {
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
     ///
-    /// Any other order is wrong:
-    ///
-    /// ```text
-    /// BEGIN ─ read ─────────────── lock ─ write ─ COMMIT ─ release    wrong: what was read is older than the lock
-    ///            another: ─ COMMIT ─ release
-    ///
-    /// lock ─ BEGIN ─ read ─ write ─ release ─────────── COMMIT        wrong: the next holder comes too early
-    ///                                  another: lock ─ read
-    ///
-    /// lock ─ BEGIN ─ read ─ write ─ COMMIT ─ release                  right
-    ///                                          another: lock ─ read
-    /// ```
+    /// The guide says [why the order matters](crate::docs::transactions#why-the-order-matters).
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -120,8 +150,7 @@ impl NamedLock {
     /// # }
     /// ```
     ///
-    /// The transaction takes six round trips, on top of the lock's two: Diesel sends `BEGIN` and `COMMIT` by `batch_execute`, which
-    /// switches several statements at once on before each and off after it.
+    /// [`prepared_transaction`](Self::prepared_transaction) halves its round trips.
     ///
     /// # Errors
     ///
@@ -193,9 +222,6 @@ impl NamedLock {
         C: AnyConnection,
         F: FnOnce(&mut C) -> T,
     {
-        match section::begin(conn, self.locks().clone(), self.request()?) {
-            Ok(held_lock) => Ok(held_lock.run(work)),
-            Err((conn, error)) => Err(section::with_holder(error, conn)),
-        }
+        section::run(conn, self.locks().clone(), self.request()?, work)
     }
 }

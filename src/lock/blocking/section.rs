@@ -1,7 +1,6 @@
 //! A section on a blocking connection, also if the closure panics.
 
 use std::{
-    ops::DerefMut,
     panic::{AssertUnwindSafe, catch_unwind},
     time::{Duration, Instant},
 };
@@ -10,12 +9,16 @@ use diesel::result::QueryResult;
 use log::warn;
 use scopeguard::{OnUnwind, ScopeGuard};
 
+#[cfg(feature = "job")]
+use crate::driver::access::Reborrowed;
 use crate::{
     driver::{
+        access::Access,
         blocking::{Blocking, ready},
         status::{self, AnyConnection},
     },
     error::NamedLockError,
+    lock::owned::Owned,
     name::{LockName, names::Names},
     section::{
         acquire::Request,
@@ -36,12 +39,25 @@ pub(crate) struct HeldLock<P: Connection> {
     granted: Instant,
 }
 
-/// The access to the connection: `&mut C`, or [`Owned`](crate::lock::owned::Owned).
-pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> {}
+/// The access to a blocking connection.
+pub(crate) trait Connection: Access<Target: AnyConnection> {}
 
-impl<P: DerefMut<Target: AnyConnection + Sized>> Connection for P {}
+impl<P: Access<Target: AnyConnection>> Connection for P {}
 
 type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
+
+/// Runs a whole section.
+pub(crate) fn run<P: Connection, T>(
+    conn: P,
+    names: Names,
+    request: Request,
+    work: impl FnOnce(&mut P::Outer) -> T,
+) -> Result<Section<T>, NamedLockError> {
+    match begin(conn, names, request) {
+        Ok(held_lock) => Ok(held_lock.run(work)),
+        Err((mut conn, error)) => Err(with_holder(error, conn.connection())),
+    }
+}
 
 /// Acquires the locks, or returns the connection with the reason.
 pub(crate) fn begin<P: Connection>(
@@ -52,8 +68,8 @@ pub(crate) fn begin<P: Connection>(
     // Armed before the acquire, because a hook of the application may panic in it.
     let mut guarded = guard(conn, Hold::new(names));
     let (conn, hold) = &mut *guarded;
-    if let Err(error) = ready(hold.acquire::<Blocking, _>(&mut **conn, &request)) {
-        restore_timeouts(&mut **conn, hold);
+    if let Err(error) = ready(hold.acquire::<Blocking, _>(conn.connection(), &request)) {
+        restore_timeouts(conn.connection(), hold);
         return Err((ScopeGuard::into_inner(guarded).0, error));
     }
     let waited = request.deadline.elapsed();
@@ -68,21 +84,22 @@ pub(crate) fn resume<P: Connection>(conn: P, hold: Hold, waited: Duration) -> He
 
 fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
     scopeguard::guard_on_unwind((conn, hold), |(mut conn, hold)| {
-        release_unwinding(&mut *conn, hold);
+        // A second panic, in the `to_connection` of `run_within`, would abort the process.
+        let _ = catch_unwind(AssertUnwindSafe(|| release_unwinding(conn.connection(), hold)));
     })
 }
 
 impl<P: Connection> HeldLock<P> {
-    pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Target) -> T) -> Section<T> {
-        let value = work(self.conn());
+    pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
+        let value = work(self.guarded.0.outer());
         self.finish(value).1
     }
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> HeldLock<&mut P::Target> {
+    pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
         let (conn, hold) = &mut *self.guarded;
-        resume(&mut **conn, hold.inside(), self.waited)
+        resume(Reborrowed(conn), hold.inside(), self.waited)
     }
 
     pub(crate) fn hold(&mut self) -> &mut Hold {
@@ -90,11 +107,7 @@ impl<P: Connection> HeldLock<P> {
     }
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {
-        &mut self.guarded.0
-    }
-
-    pub(crate) fn conn_ref(&self) -> &P::Target {
-        &self.guarded.0
+        self.guarded.0.connection()
     }
 
     pub(crate) fn locks(&self) -> &Names {
@@ -122,13 +135,13 @@ impl<P: Connection> HeldLock<P> {
     /// Whether the server says that the locks are held.
     pub(crate) fn is_confirmed(&mut self) -> bool {
         let (conn, hold) = &mut *self.guarded;
-        ready(hold.is_confirmed::<Blocking, _>(&mut **conn))
+        ready(hold.is_confirmed::<Blocking, _>(conn.connection()))
     }
 
     /// The same for the first of the locks, and on which server it is held.
     pub(crate) fn confirmed_on(&mut self) -> Option<ServerIncarnation> {
         let (conn, hold) = &mut *self.guarded;
-        ready(hold.confirmed_on::<Blocking, _>(&mut **conn))
+        ready(hold.confirmed_on::<Blocking, _>(conn.connection()))
     }
 
     /// How long the locks have been held.
@@ -139,7 +152,7 @@ impl<P: Connection> HeldLock<P> {
     /// Whether the session of the connection holds the locks.
     pub(crate) fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let (conn, hold) = &mut *self.guarded;
-        Ok(ready(hold.still_holds::<Blocking, _>(&mut **conn))?)
+        Ok(ready(hold.still_holds::<Blocking, _>(conn.connection()))?)
     }
 
     pub(crate) fn finish<T>(self, value: T) -> (P, Section<T>) {
@@ -152,9 +165,9 @@ impl<P: Connection> HeldLock<P> {
     pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, Hold, Section<T>) {
         let (waited, granted) = (self.waited, self.granted);
         let (conn, hold) = &mut *self.guarded;
-        let error = ready(hold.release::<Blocking, _>(&mut **conn)).err();
+        let error = ready(hold.release::<Blocking, _>(conn.connection())).err();
         let held = granted.elapsed();
-        restore_timeouts(&mut **conn, hold);
+        restore_timeouts(conn.connection(), hold);
         let (conn, hold) = self.disarm();
         (conn, hold, Section { value, waited, held, error })
     }
@@ -170,18 +183,24 @@ impl<P: Connection> HeldLock<P> {
 
     /// Releases the locks after a panic of the closure that was caught. Returns whether they were held until then.
     ///
-    /// Makes a pool close the connection, as it does with one that it gets back in a panic: raw SQL of the closure may have left a
+    /// Kills the session, as r2d2 closes a connection that it gets back in a panic: raw SQL of the closure may have left a
     /// transaction in the session.
     pub(crate) fn end_after_panic(self) -> (P, bool) {
         let (mut conn, hold) = self.disarm();
-        let was_held = release_unwinding(&mut *conn, hold);
-        status::mark_broken(&mut *conn);
+        let was_held = release_unwinding(conn.connection(), hold);
+        kill_silently(conn.connection());
         (conn, was_held)
     }
 
     /// Called by hand, because a section in a destructor may end while another panic unwinds, which is not a panic of this section.
     fn disarm(self) -> (P, Hold) {
         ScopeGuard::into_inner(self.guarded)
+    }
+}
+
+impl<C: AnyConnection> HeldLock<Owned<C>> {
+    pub(crate) fn conn_ref(&self) -> &C {
+        &self.guarded.0
     }
 }
 
@@ -234,10 +253,9 @@ fn restore_timeouts<C: AnyConnection>(conn: &mut C, hold: &mut Hold) {
     }
 }
 
-/// Kills the session without the application's hooks, because one of them has panicked.
+/// Kills the session without the application's hooks, because they must not panic again.
 fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
-        status::mark_broken(conn);
         status::silence(conn);
         ready(kill_own::<Blocking, C>(conn));
     };

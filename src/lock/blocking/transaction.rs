@@ -25,6 +25,8 @@ where
     F: FnOnce(&mut C) -> Result<T, E>,
 {
     let is_test = status::is_in_test_transaction(conn);
+    // Inside another transaction this is a savepoint, which only Diesel can make.
+    let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
         let value = work(conn).map_err(|of_work| {
@@ -34,7 +36,8 @@ where
         was_healthy = status::depth(conn).is_ok();
         value
     };
-    let outcome = if is_prepared && !is_test { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
+    let outcome =
+        if is_prepared && is_outermost { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
     // After the closure, only a `ROLLBACK` can have done this.
     let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
     if failed_to_roll_back && ready(roll_back_plainly::<Blocking, C>(conn)).is_ok() {

@@ -1,7 +1,6 @@
 //! What happens to a connection if the future that uses it is dropped.
 
 use std::{
-    ops::DerefMut,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -13,6 +12,7 @@ use tokio::{runtime, time::sleep};
 
 use crate::{
     driver::{
+        access::{Access, Reborrowed, Within},
         close::{Closable, Handle},
         status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
     },
@@ -72,12 +72,16 @@ where
 const LINGER: Duration = Duration::from_millis(1200);
 
 /// A connection that a section owns or borrows.
-pub(crate) trait Connection: DerefMut<Target: AnyConnection + Sized> + Send + Sized {
+pub(crate) trait Connection: Access<Target: AnyConnection> + Send + Sized {
     /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has noticed.
     fn discard(self, _lingers: bool) {}
 }
 
 impl<C: AnyConnection> Connection for &mut C {}
+
+impl<O: Send + ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C + Send> Connection for Within<'_, O, G> {}
+
+impl<P: Connection> Connection for Reborrowed<'_, P> {}
 
 impl<C: AnyOwnedConnection> Connection for Owned<C> {
     fn discard(self, lingers: bool) {
@@ -95,12 +99,15 @@ impl<C: AnyOwnedConnection> Connection for Owned<C> {
 /// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second. If the
 /// connection can't be closed, the server is asked to kill the session after the statement that runs.
 fn mark_and_close<P: Connection>(conn: &mut Closable<P>) {
-    status::mark_broken(conn.conn());
-    if catch_unwind(AssertUnwindSafe(|| conn.hang_up())).is_err() {
-        // A hook of the application has panicked.
+    let close = |conn: &mut Closable<P>| {
+        status::mark_broken(conn.conn());
+        conn.hang_up();
+    };
+    if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
+        // A hook of the application has panicked, or the `to_connection` of `run_within`.
         let silently = || {
             status::silence(conn.conn());
-            conn.hang_up();
+            close(conn);
         };
         let _ = catch_unwind(AssertUnwindSafe(silently));
     }
@@ -132,7 +139,7 @@ impl<P: Connection> CloseOnDrop<P> {
         (self.conn.as_mut().expect(ARMED), &mut self.hold)
     }
 
-    pub(crate) fn conn(&self) -> &P::Target {
+    pub(crate) fn conn(&self) -> &P {
         &self.conn.as_ref().expect(ARMED).conn
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use self::{transaction::transaction, work::AsyncWork};
 use crate::{
-    driver::status::nonblocking::AnyConnection,
+    driver::{access::Within, status::nonblocking::AnyConnection},
     error::NamedLockError,
     lock,
     name::{LockName, names::Names},
@@ -142,6 +142,56 @@ impl NamedLock {
     {
         let section = self.section(conn, work);
         async move { section.await?.into_result() }
+    }
+
+    /// Like [`run`](Self::run), for a connection inside a value of your own. `work` gets that value.
+    ///
+    /// [`NamedLock::run_within`](crate::NamedLock::run_within) says what `to_connection` must do.
+    ///
+    /// ```no_run
+    /// # use diesel::QueryResult;
+    /// # use diesel_async::{AsyncMysqlConnection, RunQueryDsl};
+    /// # use diesel_named_lock::nonblocking::NamedLock;
+    /// struct Shop {
+    ///     conn: AsyncMysqlConnection,
+    /// }
+    ///
+    /// async fn restock(shop: &mut Shop) -> QueryResult<usize> {
+    ///     diesel::sql_query("UPDATE stock SET amount = 10").execute(&mut shop.conn).await
+    /// }
+    ///
+    /// async fn restock_locked(shop: &mut Shop) -> QueryResult<usize> {
+    ///     NamedLock::new("shop:stock")?.run_within(shop, |shop| &mut shop.conn, restock).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_within<'a, 'o, O, C, T, E, G, F>(
+        &self,
+        outer: &'o mut O,
+        to_connection: G,
+        work: F,
+    ) -> impl Future<Output = Result<T, E>> + Send + use<'a, 'o, O, C, T, E, G, F>
+    where
+        O: Send + ?Sized,
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<NamedLockError> + Send + 'a,
+        G: FnMut(&mut O) -> &mut C + Send,
+        for<'r> F:
+            AsyncFnOnce(&'r mut O) -> Result<T, E> + AsyncWork<&'r mut O, Result<T, E>, Future: Send> + Send + 'a,
+        'a: 'o,
+    {
+        let lock = self.clone();
+        async move {
+            let (names, request) = lock.into_request()?;
+            match section::begin(Within { outer, to_connection }, names, request).await {
+                Ok(held_lock) => held_lock.run(work).await.into_result(),
+                Err(failure) => Err(failure.with_holder().await.into_parts().1.into()),
+            }
+        }
     }
 
     /// Runs `work` if the lock is free. Does not wait, whatever the timeout: returns `Ok(None)` if another session holds the lock.

@@ -6,12 +6,15 @@ use std::{
 };
 
 use super::{
-    cancel::{CloseOnDrop, Connection, finished, poison_on_drop},
+    cancel::{AnyOwnedConnection, CloseOnDrop, Connection, finished, poison_on_drop},
     work::{AsyncWork, caught},
 };
+#[cfg(feature = "job")]
+use crate::driver::access::Reborrowed;
 use crate::{
     driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
     error::NamedLockError,
+    lock::owned::Owned,
     name::names::Names,
     section::{acquire::Request, ask::describe_holder, hold::Hold, kill::kill_own, log_line, outcome::Section},
     session::ConnectionId,
@@ -84,9 +87,9 @@ impl<P: Connection> HeldLock<P> {
     pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
     where
         T: Send,
-        for<'r> F: AsyncFnOnce(&'r mut P::Target) -> T + AsyncWork<&'r mut P::Target, T, Future: Send> + Send,
+        for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        match caught(async { work(self.conn()).await }).await {
+        match caught(async { work(self.outer()).await }).await {
             Ok(value) => self.finish(value).await.section,
             Err(panic) => {
                 self.finish(()).await;
@@ -97,7 +100,7 @@ impl<P: Connection> HeldLock<P> {
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> HeldLock<&mut P::Target> {
+    pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
         let waited = self.waited;
         let (conn, hold) = self.armed.parts();
         let hold = hold.inside();
@@ -109,11 +112,11 @@ impl<P: Connection> HeldLock<P> {
     }
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {
-        &mut self.armed.parts().0.conn
+        self.armed.parts().0.conn.connection()
     }
 
-    pub(crate) fn conn_ref(&self) -> &P::Target {
-        self.armed.conn()
+    pub(crate) fn outer(&mut self) -> &mut P::Outer {
+        self.armed.parts().0.conn.outer()
     }
 
     pub(crate) fn locks(&self) -> &Names {
@@ -127,14 +130,13 @@ impl<P: Connection> HeldLock<P> {
     /// Whether this session holds every lock.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let (conn, hold) = self.armed.parts();
-        let mut conn = poison_on_drop(&mut *conn.conn);
+        let mut conn = poison_on_drop(conn.conn.connection());
         let holds = hold.still_holds::<Nonblocking, _>(&mut **conn).await;
         Ok(finished(conn, holds)?)
     }
 
     /// Kills the session, so that its release returns `Lost`.
     pub(crate) async fn kill(&mut self) {
-        status::mark_broken(self.conn());
         kill_own::<Nonblocking, _>(self.armed.parts().0).await;
         self.armed.parts().1.set_killed();
     }
@@ -175,5 +177,11 @@ impl<P: Connection> HeldLock<P> {
         log_line::ended(hold, waited, held, error.as_ref());
         let was_killed = hold.was_killed();
         Finished { conn: self.armed.disarm(), section: Section { value, waited, held, error }, was_killed }
+    }
+}
+
+impl<C: AnyOwnedConnection> HeldLock<Owned<C>> {
+    pub(crate) fn conn_ref(&self) -> &C {
+        self.armed.conn()
     }
 }

@@ -5,6 +5,7 @@ pub mod child;
 pub mod clusters;
 pub mod database;
 pub mod formats;
+pub mod ignoring;
 pub mod logged;
 #[cfg(feature = "all-connections")]
 pub mod nonblocking;

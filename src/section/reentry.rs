@@ -1,0 +1,46 @@
+//! A re-entrant section inside a transaction. It may only use locks that the session already holds, because the transaction's reads could
+//! be older than a new one.
+
+use super::{acquire::Request, hold::Hold};
+use crate::{
+    driver::Driver,
+    error::NamedLockError,
+    name::slots::{Slots, Wanted},
+};
+
+impl Hold {
+    /// Borrows every lock from an outer section, or returns `OpenTransaction`.
+    pub(super) async fn reenter<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        request: &Request,
+    ) -> Result<(), NamedLockError> {
+        let refusal = NamedLockError::OpenTransaction { name: self.names.first().clone(), depth: self.outer_depth };
+        let is_held = match &request.slots {
+            Some(slots) => self.borrow_from_family::<D, C>(conn, slots).await?,
+            None => self.borrow_names::<D, C>(conn).await?,
+        };
+        if is_held { Ok(()) } else { Err(refusal) }
+    }
+
+    async fn borrow_names<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<bool, NamedLockError> {
+        for index in 0..self.names.as_slice().len() {
+            if !self.is_held_before::<D, C>(conn, index).await? {
+                return Ok(false);
+            }
+            self.borrowed.push(index);
+            self.held += 1;
+        }
+        Ok(true)
+    }
+
+    async fn borrow_from_family<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        slots: &Slots,
+    ) -> Result<bool, NamedLockError> {
+        // A session that keeps the turnstile holds every slot.
+        Ok(self.borrow_turnstile::<D, C>(conn, slots).await?
+            || slots.wanted == Wanted::Some(1) && self.borrow_slot::<D, C>(conn, slots).await?)
+    }
+}

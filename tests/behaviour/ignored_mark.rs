@@ -1,0 +1,50 @@
+//! A connection that the crate marks broken does not stay in a pool whose `has_broken` is always false.
+
+use std::{
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use diesel::prelude::*;
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
+use testkit::{ignoring::*, striking::Striking, world::*};
+
+/// How often the crate tries a statement.
+const ATTEMPTS: u32 = 20;
+
+#[test]
+fn after_an_idle_limit_that_could_not_be_set() {
+    let proxy = Striking::to(server().tcp_url());
+    let pool = ignoring_pool(proxy.url());
+    proxy.strike(ATTEMPTS, "SET SESSION wait_timeout");
+    let limited = NamedLock::new(fresh("limit")).unwrap().idle_limit(SOON);
+    let outer = pool
+        .get()
+        .unwrap()
+        .with_named_lock(fresh("outer"), SOON, |conn| QueryResult::Ok(limited.section(conn, |_| ())));
+    assert!(matches!(outer, Ok(Err(NamedLockError::Interrupted { .. }))), "{outer:?}");
+    assert_healthy(&pool);
+}
+
+#[test]
+fn after_a_swap_whose_holder_could_not_be_killed() {
+    let proxy = Striking::to(server().tcp_url());
+    let pool = ignoring_pool(proxy.url());
+    let (mut conn, mut other) = (ignoring_pool(server().url()).get().unwrap(), pool.get().unwrap());
+    let outcome = conn.with_named_lock(fresh("swap"), SOON, |conn| {
+        proxy.strike(u32::MAX, &format!("KILL {}", id(conn)));
+        mem::swap(conn, &mut other);
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { source: Some(_), .. })), "{outcome:?}");
+    drop(conn);
+    assert_healthy(&pool);
+}
+
+#[test]
+fn after_a_panic_in_a_section_of_a_lock_pool() {
+    let locks = NamedLockPool::new(ignoring_pool(server().url()));
+    let section = || locks.with_named_lock(fresh("panic"), SOON, |_| -> QueryResult<()> { panic!("on purpose") });
+    catch_unwind(AssertUnwindSafe(section)).unwrap_err();
+    assert_healthy(locks.pool());
+}

@@ -1,0 +1,93 @@
+//! Functions with re-entrant sections can be called inside the transaction of an outer section.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, result::Error, sql_types::Integer};
+use diesel_named_lock::{
+    NamedLock, NamedLockError,
+    permits::{Permits, SharedLock},
+};
+use testkit::{
+    backend::DbConnection,
+    database::{Database, database},
+    world::*,
+};
+
+type Outcome = Result<(), NamedLockError>;
+
+fn shop() -> (Database, NamedLock) {
+    let database = database();
+    database.connect().batch_execute("CREATE TABLE sales (n INT)").unwrap();
+    (database, NamedLock::new(fresh("sales")).unwrap().reentrant())
+}
+
+fn sell(conn: &mut DbConnection, n: i32) -> Outcome {
+    Ok(conn.batch_execute(&format!("INSERT INTO sales VALUES ({n})"))?)
+}
+
+fn committed(database: &Database) -> Vec<i32> {
+    sql::<Integer>("SELECT n FROM sales ORDER BY n").load(&mut database.connect()).unwrap()
+}
+
+#[test]
+fn inner_sections_of_each_kind_neither_commit_nor_release() {
+    let ((database, one), shared) = (shop(), SharedLock::new(fresh("shared")).unwrap());
+    let kinds = [
+        one.clone().prepared_transaction(),
+        one.clone().idle_limit(PATIENCE),
+        one,
+        NamedLock::all_of([fresh("a"), fresh("b")]).unwrap(),
+        Permits::new(fresh("permits"), 2).unwrap().permit(),
+        shared.shared(),
+        shared.exclusive(),
+    ];
+    let mut conn = database.connect();
+    for lock in kinds.map(NamedLock::reentrant) {
+        let outcome = lock.run_transaction(&mut conn, |conn| {
+            sell(conn, 1)?;
+            lock.run(conn, |conn| sell(conn, 2))?;
+            lock.run_transaction(conn, |conn| lock.run(conn, |conn| sell(conn, 3)))?;
+            Ok::<_, NamedLockError>(committed(&database))
+        });
+        assert_eq!((outcome.unwrap(), committed(&database)), (vec![], vec![1, 2, 3]), "{lock:?}");
+        conn.batch_execute("DELETE FROM sales").unwrap();
+    }
+}
+
+#[test]
+fn an_inner_section_rolls_back_only_its_own_savepoints() {
+    let (database, lock) = shop();
+    let outcome = lock.run_transaction(&mut database.connect(), |conn| {
+        sell(conn, 1)?;
+        lock.run_transaction(conn, |conn| sell(conn, 2).and(Outcome::Err(Error::NotFound.into()))).unwrap_err();
+        let left_open = lock.run(conn, |conn| begin(conn).map(|()| sell(conn, 3))?);
+        assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{left_open:?}");
+        let panics = || lock.run_transaction(conn, |conn| sell(conn, 4).map(|()| panic!("on purpose")));
+        assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
+        sell(conn, 5)
+    });
+    outcome.unwrap();
+    assert_eq!(committed(&database), [1, 5]);
+}
+
+#[test]
+fn a_lock_that_is_new_in_any_part_is_refused_and_the_transaction_goes_on() {
+    let ((database, lock), new) = (shop(), fresh("unheld"));
+    let others = [
+        NamedLock::new(&new).unwrap(),
+        NamedLock::all_of([lock.names()[0].to_string(), new.clone()]).unwrap(),
+        Permits::new(&*new, 2).unwrap().permit(),
+        SharedLock::new(&*new).unwrap().exclusive(),
+    ];
+    let outcome = lock.run_transaction(&mut database.connect(), |conn| {
+        sell(conn, 1)?;
+        for other in others {
+            let refused = other.reentrant().run(conn, |conn| sell(conn, 2));
+            assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
+        }
+        assert_free(&new);
+        sell(conn, 3)
+    });
+    outcome.unwrap();
+    assert_eq!(committed(&database), [1, 3]);
+}

@@ -1,0 +1,95 @@
+//! `run_within`: the connection is inside a pooled enum, and the closure gets the enum.
+
+use std::{
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use diesel::{
+    connection::SimpleConnection,
+    prelude::*,
+    r2d2::{ConnectionManager, Pool},
+};
+use diesel_named_lock::{NamedLock, NamedLockError};
+use testkit::{backend::DbConnection, database::database, world::*};
+
+#[derive(diesel::MultiConnection)]
+enum Multi {
+    Server(DbConnection),
+}
+
+fn variant(Multi::Server(conn): &mut Multi) -> &mut DbConnection {
+    conn
+}
+
+fn pool(url: &str) -> Pool<ConnectionManager<Multi>> {
+    Pool::builder().max_size(1).build(ConnectionManager::new(url)).unwrap()
+}
+
+fn lock() -> (NamedLock, String) {
+    let name = fresh("within");
+    (NamedLock::new(&name).unwrap(), name)
+}
+
+#[test]
+fn the_connection_inside_holds_the_lock_until_the_closure_returns() {
+    let ((lock, name), mut db) = (lock(), pool(server().url()).get().unwrap());
+    let seen = lock.run_within(&mut *db, variant, |db| db.transaction(|_| QueryResult::Ok(holder(&name))));
+    assert_eq!(seen, Ok(Some(id(variant(&mut db)))));
+    assert_free(&name);
+}
+
+#[test]
+fn a_timeout_names_the_holder() {
+    let (lock, name) = lock();
+    let elsewhere = hold_elsewhere(&name);
+    match lock.no_wait().run_within(&mut Multi::Server(connect()), variant, |_| Ok(())) {
+        Err(NamedLockError::Timeout { holder: Some(holder), .. }) => assert_eq!(holder.connection_id, elsewhere.id),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_transaction_left_open_through_the_enum_is_rolled_back_also_after_a_panic() {
+    let ((lock, name), database) = (lock(), database());
+    let mut db = pool(&database.url).get().unwrap();
+    db.batch_execute("CREATE TABLE sales (n INT)").unwrap();
+    for panics in [false, true] {
+        let work = |db: &mut Multi| {
+            begin(db)?;
+            db.batch_execute("INSERT INTO sales VALUES (1)")?;
+            if panics { panic!("on purpose") } else { Ok(()) }
+        };
+        match catch_unwind(AssertUnwindSafe(|| lock.run_within(&mut *db, variant, work))) {
+            Ok(outcome) => assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}"),
+            Err(_) => assert!(panics),
+        }
+        assert_free(&name);
+        assert_eq!(number(variant(&mut db), "SELECT COUNT(*) AS number FROM sales"), Some(0));
+    }
+}
+
+#[test]
+fn a_transaction_begun_through_the_enum_refuses_a_new_lock() {
+    let refused = Multi::Server(connect()).transaction(|db| lock().0.run_within(db, variant, |_| Ok(())));
+    assert!(matches!(refused, Err(NamedLockError::OpenTransaction { .. })), "{refused:?}");
+}
+
+#[test]
+fn a_session_that_was_swapped_out_is_killed() {
+    let ((lock, name), mut spare) = (lock(), Multi::Server(connect()));
+    let outcome = lock.run_within(&mut Multi::Server(connect()), variant, |db| {
+        mem::swap(db, &mut spare);
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })), "{outcome:?}");
+    assert_free(&name);
+}
+
+#[test]
+fn a_function_that_no_longer_finds_the_connection_panics_without_an_abort() {
+    let (lock, name) = lock();
+    let work = |slot: &mut Option<_>| QueryResult::Ok(slot.take().is_some());
+    catch_unwind(|| lock.run_within(&mut Some(connect()), |slot| slot.as_mut().unwrap(), work)).unwrap_err();
+    assert_free_soon(&name);
+}

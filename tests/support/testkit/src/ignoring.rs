@@ -1,0 +1,37 @@
+//! A pool that ignores the mark of a broken connection, as those of `diesel-tracing` and many hand-written managers do.
+
+use diesel::{
+    prelude::*,
+    r2d2::{Error, ManageConnection, Pool},
+};
+
+use crate::{backend::DbConnection, world::Manager};
+
+pub struct IgnoringManager(Manager);
+
+impl ManageConnection for IgnoringManager {
+    type Connection = DbConnection;
+    type Error = Error;
+
+    fn connect(&self) -> Result<DbConnection, Error> {
+        self.0.connect()
+    }
+
+    fn is_valid(&self, conn: &mut DbConnection) -> Result<(), Error> {
+        self.0.is_valid(conn)
+    }
+
+    fn has_broken(&self, _: &mut DbConnection) -> bool {
+        false
+    }
+}
+
+/// Returns a pool of one connection.
+pub fn ignoring_pool(url: &str) -> Pool<IgnoringManager> {
+    Pool::builder().max_size(1).build(IgnoringManager(Manager::new(url))).expect("a pool")
+}
+
+#[track_caller]
+pub fn assert_healthy(pool: &Pool<IgnoringManager>) {
+    pool.get().expect("a checkout").transaction(|_| QueryResult::Ok(())).expect("a transaction");
+}
