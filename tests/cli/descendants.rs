@@ -9,7 +9,7 @@ use crate::{stage::*, terminal::Terminal};
 
 /// Returns the process id that a script prints as `label=…;`.
 #[track_caller]
-fn pid(program: &Program, label: &str) -> Pid {
+pub fn pid(program: &Program, label: &str) -> Pid {
     let find = || {
         let output = program.stdout.to_string();
         output.split(&format!("{label}=")).skip(1).find_map(|rest| Pid::from_raw(rest.split_once(';')?.0.parse().ok()?))
@@ -22,7 +22,7 @@ fn state(pid: Pid) -> Option<char> {
     fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ")?.1.chars().next()
 }
 
-fn is_running(pid: Pid) -> bool {
+pub fn is_running(pid: Pid) -> bool {
     !matches!(state(pid), None | Some('Z' | 'X'))
 }
 
@@ -34,7 +34,7 @@ fn start(name: &str, arguments: &[&str]) -> (Program, Pid) {
 }
 
 #[track_caller]
-fn assert_still_held(name: &str) {
+pub fn assert_still_held(name: &str) {
     assert_eq!(finish(tool(&["run", "-w", "0.5", name, "true"])).status, 75);
 }
 
@@ -45,14 +45,15 @@ fn await_ping(proxy: &Proxy) {
 }
 
 #[test]
-fn all_descendants_get_a_signal_and_the_lock_is_released_last() {
+fn what_a_stopped_command_leaves_running_gets_term_and_the_lock_is_released_last() {
     for (signal, script) in [
         (Signal::TERM, "./job"),
         (Signal::HUP, "./job"),
-        (Signal::TERM, "trap 'exit 143' TERM; setsid --fork ./step; for _ in $(seq 240); do sleep 1; done"),
+        (Signal::TERM, "trap 'exit 143' TERM; exec 3<&0; (./step <&3 &); for _ in $(seq 240); do sleep 1; done"),
+        (Signal::TERM, "setsid ./job; :"),
     ] {
         let name = fresh("tree");
-        let (mut program, step) = start(&name, &["-c", script]);
+        let (mut program, step) = start(&name, &["--grace", "1h", "-c", script]);
         program.signal(signal);
         program.stdout.wait_for("step cleans up");
         assert_still_held(&name);
@@ -97,7 +98,7 @@ fn after_a_loss_whatever_survives_term_is_killed() {
 #[test]
 fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
     let name = fresh("crash");
-    let (mut program, _) = start(&name, &["--grace", "0", "-c", "echo \"job=$$;\"; exec ./job"]);
+    let (mut program, _) = start(&name, &["--grace", "1h", "-c", "echo \"job=$$;\"; exec ./job"]);
     kill_process(pid(&program, "job"), Signal::KILL).unwrap();
     program.stdout.wait_for("step cleans up");
     assert_still_held(&name);
@@ -105,12 +106,12 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 }
 
 #[test]
-fn a_host_that_vanishes_loses_the_lock_and_kills_its_work() {
+fn a_host_that_vanishes_kills_its_work_before_it_loses_the_lock() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
-    let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "6", "--grace", "1h", "./job"]);
+    let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "9", "--grace", "1h", "./job"]);
     proxy.silence();
-    assert_eq!(finish(tool(&["run", &name, "true"])).status, 0);
-    wait_until("the work to be killed", || !is_running(step));
+    assert_eq!(get_lock(&mut connect(), &name, 240), Some(1));
+    assert!(!is_running(step), "the lock was free while the work ran");
     proxy.close();
     assert_eq!(program.status(), 76);
 }
@@ -148,7 +149,7 @@ fn after_kill_9_the_lock_is_still_kept_alive_and_a_loss_still_stops_the_work() {
 #[test]
 fn kill_9_of_the_process_group_leaves_no_work_in_another_group() {
     let script =
-        "exec setsid named-lock run $0 --grace 0 -c \"echo 'group=$$;' supervisor=\\$PPID\\;; setsid ./step; :\"";
+        "exec setsid named-lock run $0 --grace 1h -c \"echo 'group=$$;' supervisor=\\$PPID\\;; setsid ./step; :\"";
     let name = fresh("group");
     let mut program = Program::start(shell(script).arg(&name));
     let [group, supervisor, _] = ["group", "supervisor", "step"].map(|label| pid(&program, label));

@@ -22,5 +22,6 @@ mod run;
 mod run_as_job;
 mod several;
 mod stage;
+mod stopping;
 mod terminal;
 mod top;

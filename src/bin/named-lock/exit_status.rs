@@ -21,6 +21,8 @@ pub const LOST: u8 = 76;
 pub const TIMED_OUT: u8 = 124;
 pub const NOT_EXECUTABLE: u8 = 126;
 pub const NOT_FOUND: u8 = 127;
+/// As if SIGTERM had killed the command.
+pub const TERMINATED: u8 = 143;
 
 /// For monitors: 0 is fine, 1 a warning, 2 critical.
 pub const WARNING: u8 = 1;
@@ -48,7 +50,8 @@ Exit status: that of the command, 128 + N if signal N killed it, or
   76  run, but perhaps not alone: the lock was lost
  124  the command was stopped after --max-time
  126  the command can't be executed
- 127  the command was not found";
+ 127  the command was not found
+ 143  also if a stopped command exited with 0, but left work running that had to be stopped";
 
 pub const OF_DOCTOR: &str = "\
 Exit status, as monitors want it:

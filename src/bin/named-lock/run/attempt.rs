@@ -22,7 +22,6 @@ use tokio::{
 use super::{
     command::{self, Variables},
     heartbeat::{Heartbeat, Ran},
-    inheritance::Sockets,
     job,
     options::Run,
     sql, waiting,
@@ -54,12 +53,10 @@ pub async fn attempt(
     address: &Address,
     start: Instant,
 ) -> Result<u8, NotRun> {
-    let before = Sockets::now();
     let conn = address.connect().await.map_err(|error| match error.is_transient {
         true => NotRun::Disconnected(error.into()),
         false => NotRun::Refused(error.into()),
     })?;
-    let _inherited = (!options.close).then(|| Sockets::now().added_since(&before));
     let mut attempt = Attempt { options, start, progress: JoinSet::new(), ran: None };
     if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));

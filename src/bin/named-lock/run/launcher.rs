@@ -62,7 +62,7 @@ fn run_supervisor() -> io::Result<u8> {
         }
     };
     if let Some(signal) = status.terminating_signal().filter(|signal| !signals::is_caught(*signal)) {
-        descendants.signal(None, Signal::KILL);
+        descendants.signal(&[], Signal::KILL);
         complain(format!("THE LOCK IS LOST: {SUPERVISOR_NAME} died of signal {signal}, so the command was killed"));
         return Ok(exit_status::LOST);
     }

@@ -27,8 +27,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 ///
 /// It waits in the server's queue. On a terminal, it says who holds the lock.
 ///
-/// The signals INT, TERM, HUP and QUIT go to the command and all its descendants, and the lock is released when all have ended. USR1,
-/// USR2 and ALRM go to the command alone.
+/// Signals go to the command alone. If it was stopped, what it has left running gets TERM, and KILL after --grace. The lock is released
+/// last.
 ///
 /// If the lock is lost (its session was killed, or the server ended), another command may begin. A message says so at once, and the
 /// command is stopped: see --on-loss.
@@ -87,7 +87,8 @@ pub struct Run {
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub max_time: Option<Duration>,
 
-    /// The time from SIGTERM to SIGKILL, after --max-time or a lost lock. After a loss, SIGKILL comes within --idle-limit in any case
+    /// The time from SIGTERM to SIGKILL, for what a stopped command has left running, after --max-time, and after a lost lock.
+    /// After a loss, SIGKILL comes within --idle-limit in any case
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 
@@ -95,12 +96,12 @@ pub struct Run {
     #[arg(long, value_name = "TIME", value_parser = idle_limit, default_value = "1m")]
     pub idle_limit: Duration,
 
-    /// Don't let the command inherit the connection
-    #[arg(short = 'o', long)]
-    pub close: bool,
+    /// Accepted for flock(1), without effect: the command never inherits the connection
+    #[arg(short = 'o', long = "close")]
+    _close: bool,
 
     /// Accepted for flock(1), without effect: a process has to keep the session alive
-    #[arg(short = 'F', long = "no-fork", conflicts_with = "close")]
+    #[arg(short = 'F', long = "no-fork", conflicts_with = "_close")]
     _no_fork: bool,
 
     /// Run this script with $SHELL -c, or with /bin/sh

@@ -1,4 +1,4 @@
-//! Catches signals, and decides whom each one is for.
+//! Catches signals, and tells their kinds apart.
 
 use std::{
     fs, io,
@@ -37,9 +37,9 @@ const FORWARDED: &[Signal] = &[
 pub enum Event {
     /// A child has changed its state.
     Child,
-    /// A signal for the command and all its descendants.
+    /// A signal that asks the command to stop.
     Terminate(Signal),
-    /// A signal for the command alone. It would kill descendants that don't expect it.
+    /// Any other signal for the command.
     Forward(Signal),
     /// The terminal has sent INT or QUIT to the command. Many programs would skip their cleanup after a second one.
     KeyboardInterrupt,

@@ -11,6 +11,7 @@ use tokio::{
 use super::{
     command::{self, Variables},
     descendants::Descendants,
+    leftovers::Leftovers,
     options::{OnLoss, Run},
     signals::{Event, Signals},
 };
@@ -32,7 +33,7 @@ pub async fn supervise(
     Signals::catch()
         .and_then(|signals| signals.for_each(move |event| drop(sender.send(event))))
         .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
-    let work = Work::new(command::start(&options.command(), variables)?, options);
+    let work = Work::start(options, variables)?;
     let mut work = scopeguard::guard_on_unwind(work, |mut work| work.signal_all(Signal::KILL));
     let (mut lost, mut is_lost) = (pin!(lost), false);
     loop {
@@ -59,8 +60,11 @@ struct Work<'a> {
     descendants: Descendants,
     /// How and when the command itself has ended.
     ended: Option<(WaitStatus, Instant)>,
-    /// The last signal that was sent to all.
+    leftovers: Leftovers,
+    /// The last signal that asked the command to stop.
     signalled: Option<Signal>,
+    /// Whether all descendants were signalled, after a loss or a timeout.
+    is_aborted: bool,
     was_interrupted: bool,
     has_timed_out: bool,
     time_out_at: Option<Instant>,
@@ -68,32 +72,45 @@ struct Work<'a> {
 }
 
 impl<'a> Work<'a> {
-    fn new(command: Pid, options: &'a Run) -> Self {
-        Self {
+    fn start(options: &'a Run, variables: &Variables) -> Result<Self, Failure> {
+        let descendants = Descendants::in_this_session();
+        Ok(Self {
             options,
-            command,
-            descendants: Descendants::default(),
+            command: command::start(&options.command(), variables)?,
+            descendants,
+            leftovers: Leftovers::new(options.grace),
+            is_aborted: false,
             ended: None,
             signalled: None,
             was_interrupted: false,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
             kill_at: None,
-        }
+        })
     }
 
     /// Returns the command's status once the lock may be released.
     fn exit_status(&mut self) -> Option<u8> {
         let has_descendants = self.reap() | self.descendants.has_orphans();
         let (status, at) = self.ended?;
-        // What remains after a normal end is a daemon. After any other end, it is unfinished work.
-        let is_over = !has_descendants || (self.is_normal(status) && at.elapsed() >= SIGNAL_DELAY);
+        let is_over = if !has_descendants || self.is_aborted {
+            !has_descendants
+        } else if self.is_normal(status) {
+            // What remains after a normal end is a daemon. After any other end, it may be unfinished work.
+            at.elapsed() >= SIGNAL_DELAY
+        } else {
+            // Ctrl-C has reached the leftovers too, so they may be cleaning up.
+            let may_signal = !self.was_interrupted || self.signalled.is_some() || at.elapsed() >= self.options.grace;
+            self.leftovers.end(&self.descendants, may_signal)
+        };
         is_over.then(|| exit_status::of_process(status))
     }
 
     /// An interactive command may handle Ctrl-C and succeed later.
     fn is_normal(&self, status: WaitStatus) -> bool {
-        self.signalled.is_none() && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
+        !self.is_aborted
+            && self.signalled.is_none()
+            && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
     }
 
     /// Returns whether any child remains.
@@ -119,16 +136,27 @@ impl<'a> Work<'a> {
                 let text = format!("`{}` was stopped after {limit} (--max-time)", self.options.name());
                 Err(Failure { status: exit_status::TIMED_OUT, text })
             }
+            None if status == exit_status::OK && self.leftovers.were_signalled() => Ok(exit_status::TERMINATED),
             None => Ok(status),
         }
     }
 
     fn on_signal(&mut self, event: Event) {
-        match (event, self.running()) {
-            (Event::Terminate(signal), _) => self.signal_all(signal),
-            (Event::Forward(signal), Some(command)) => drop(kill_process(command, signal)),
-            (Event::KeyboardInterrupt, _) => self.was_interrupted = true,
-            (Event::Forward(_) | Event::Child, _) => {}
+        match event {
+            // When a signal is repeated, the command may have started a daemon in response to the first.
+            Event::Terminate(signal) if self.signalled != Some(signal) => {
+                self.signalled = Some(signal);
+                self.descendants.note_work(self.running().as_slice());
+            }
+            // The same holds for Ctrl-C, which reaches the command first.
+            Event::KeyboardInterrupt => {
+                self.was_interrupted = true;
+                self.descendants.note_work(&[]);
+            }
+            _ => {}
+        }
+        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running()) {
+            let _ = kill_process(command, signal);
         }
     }
 
@@ -162,11 +190,6 @@ impl<'a> Work<'a> {
         if self.kill_at.take_if(|at| *at <= now).is_some() {
             self.signal_all(Signal::KILL);
         }
-        // The background jobs of a script ignore INT, and the children of a crashed command have had no signal at all.
-        let is_left_behind = !has_ended_normally && self.ended.is_some_and(|(_, at)| now - at >= self.options.grace);
-        if is_left_behind && !matches!(self.signalled, Some(Signal::TERM | Signal::KILL)) {
-            self.signal_all(Signal::TERM);
-        }
     }
 
     fn terminate(&mut self) {
@@ -181,7 +204,7 @@ impl<'a> Work<'a> {
     }
 
     fn signal_all(&mut self, signal: Signal) {
-        self.signalled = Some(signal);
-        self.descendants.signal(self.running(), signal);
+        self.is_aborted = true;
+        self.descendants.signal(self.running().as_slice(), signal);
     }
 }

@@ -1,0 +1,58 @@
+//! Ends the processes that a stopped or crashed command has left running.
+//!
+//! Each orphan is treated as the command was: it alone gets the signal, and its children get theirs only if they outlive it.
+
+use std::{collections::HashMap, time::Duration};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::Instant;
+
+use super::descendants::Descendants;
+use crate::output::complain_aside;
+
+/// The time in which an orphan may end by itself, as tee(1) does once it has written its input, or become a daemon.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+pub struct Leftovers {
+    grace: Duration,
+    /// When each orphan gets TERM, or `None` if it has got it.
+    term_at: HashMap<Pid, Option<Instant>>,
+    first_term: Option<Instant>,
+}
+
+impl Leftovers {
+    pub fn new(grace: Duration) -> Self {
+        Self { grace, term_at: HashMap::new(), first_term: None }
+    }
+
+    /// Sends the signals that are due, and returns whether only daemons remain. Until `may_signal`, it only looks.
+    pub fn end(&mut self, descendants: &Descendants, may_signal: bool) -> bool {
+        let (daemons, work) = descendants.daemons_and_other_orphans();
+        if work.is_empty() {
+            for pid in &daemons {
+                complain_aside(format!("process {pid} is a daemon, and continues without the lock"));
+            }
+            return !daemons.is_empty();
+        }
+        if self.first_term.is_some_and(|at| at.elapsed() >= self.grace) {
+            Descendants::except(daemons).signal(&work, Signal::KILL);
+            return false;
+        }
+        let now = Instant::now();
+        for pid in work {
+            let term_at = self.term_at.entry(pid).or_insert(Some(now + SETTLE_TIME));
+            if term_at.take_if(|at| may_signal && *at <= now).is_some() {
+                self.first_term.get_or_insert(now);
+                complain_aside(match kill_process(pid, Signal::TERM) {
+                    Ok(()) => format!("sent SIGTERM to process {pid}, which the command has left running"),
+                    Err(error) => format!("waiting for process {pid}, which can't be stopped: {error}"),
+                });
+            }
+        }
+        false
+    }
+
+    pub fn were_signalled(&self) -> bool {
+        self.first_term.is_some()
+    }
+}

@@ -1,0 +1,112 @@
+//! `run`: while the lock is held, the command behaves as it would without the wrapper.
+
+use rustix::process::{Signal, kill_process};
+use testkit::{database::database, program::Program, world::*};
+
+use crate::{
+    descendants::{assert_still_held, is_running, pid},
+    stage::*,
+};
+
+/// Runs `line` with nothing for `$LOCK`, and with `named-lock run`. Once it is ready, `stop` gets it.
+#[track_caller]
+fn assert_bare_and_wrapped(line: &str, stop: impl Fn(&Program), status: i32, stdout: &str) {
+    let name = fresh("same");
+    let programs = [String::new(), format!("named-lock run {name}")].map(|lock| {
+        let program = Program::start(shell(line).env("LOCK", lock));
+        program.stdout.wait_for("ready\n");
+        stop(&program);
+        program
+    });
+    let ended = programs.map(|mut program| program.finish());
+    assert!(ended.iter().all(|ended| ended.status == status && ended.stdout == stdout), "{line}: {ended:?}");
+    assert_free(&name);
+}
+
+fn terminate(program: &Program) {
+    program.signal(Signal::TERM);
+}
+
+#[test]
+fn a_worker_finishes_the_task_of_its_child() {
+    for (signal, name) in [(Signal::TERM, "TERM"), (Signal::HUP, "HUP"), (Signal::INT, "INT"), (Signal::QUIT, "QUIT")] {
+        let stop = |program: &Program| {
+            program.signal(signal);
+            program.stdout.wait_for("got");
+        };
+        assert_bare_and_wrapped("exec $LOCK ./worker", stop, 0, &format!("ready\ngot {name}\ntask finished\n"));
+    }
+}
+
+#[test]
+fn the_cleanup_of_a_trap_finishes() {
+    for line in [
+        "exec timeout 1h $LOCK ./cleanup",
+        "exec $LOCK timeout 1h ./cleanup",
+        "exec $LOCK ${LOCK:+$LOCK.inner} ./cleanup",
+        "exec $LOCK bash -c 'exec > >(tee /dev/null); . ./cleanup'",
+    ] {
+        assert_bare_and_wrapped(line, terminate, 3, "ready\ncleaned up\n");
+    }
+}
+
+#[test]
+fn a_worker_whose_shell_has_died_gets_the_signal_alone() {
+    let name = fresh("orphan");
+    let mut program = Program::start(&mut tool(&["run", &name, "--grace", "1h", "-c", "./worker; :"]));
+    program.stdout.wait_for("ready");
+    terminate(&program);
+    program.stdout.wait_for("got TERM");
+    assert_still_held(&name);
+    assert_eq!(program.finish().stdout, "ready\ngot TERM\ntask finished\n");
+}
+
+#[test]
+fn what_is_left_running_is_killed_after_the_grace() {
+    let script = "(trap '' TERM; echo ready; sleep 30; echo survived); :";
+    let mut program = Program::start(&mut tool(&["run", &fresh("left"), "--grace", "0.1", "-c", script]));
+    program.stdout.wait_for("ready");
+    terminate(&program);
+    let ended = program.finish();
+    assert_eq!((ended.status, &*ended.stdout), (128 + 15, "ready\n"));
+}
+
+#[test]
+fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
+    for (script, status, stdout, state) in [
+        ("trap : EXIT TERM; (echo ready; sleep 1; echo step); echo done", 0, "ready\nstep\ndone\n", "succeeded"),
+        ("trap : EXIT TERM; (echo ready; sleep 240) & wait; echo done", 128 + 15, "ready\ndone\n", "failed"),
+    ] {
+        let database = database();
+        init(&database, &["--jobs"]);
+        let arguments = ["run", &database.name, "--once-per", "100y", "-c", script];
+        let mut program = Program::start(&mut tool_at(&database.url, &arguments));
+        program.stdout.wait_for("ready");
+        terminate(&program);
+        let ended = program.finish();
+        assert_eq!((ended.status, &*ended.stdout), (status, stdout), "{script}");
+        assert!(finish(tool_at(&database.url, &["jobs"])).stdout.contains(state), "{script}");
+    }
+}
+
+#[test]
+fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
+    let script = r#"trap 'setsid sleep 60 >&- 2>&- & echo "service=$!;"; exit 0' TERM
+                    echo ready; for _ in $(seq 2400); do sleep 0.1; done"#;
+    let name = fresh("service");
+    let mut program = Program::start(&mut tool(&["run", &name, "-c", script]));
+    program.stdout.wait_for("ready");
+    terminate(&program);
+    let (service, ended) = (pid(&program, "service"), program.finish());
+    assert!(ended.status == 0 && is_running(service), "{ended:?}");
+    kill_process(service, Signal::KILL).unwrap();
+    assert_one_sentence(&ended.stderr, &format!("process {service} is a daemon, and continues without the lock"));
+    assert_free(&name);
+}
+
+#[test]
+fn the_command_inherits_no_connection() {
+    let [bare, wrapped] =
+        ["", &format!("named-lock run {}", fresh("fd"))].map(|lock| finish(shell(&format!("{lock} ls /dev/fd"))));
+    assert_eq!(wrapped.stdout, bare.stdout);
+}
