@@ -85,14 +85,50 @@ fn a_wrong_file_is_named_and_not_quoted() {
     for (option, content, message) in [
         ("--defaults-file", "[mysql]\npassword=secret", "no group [client]"),
         ("--defaults-file", "[client\npassword=secret", "line 1"),
-        ("--defaults-file", "[client]\npassword=secret", "no server is named"),
         ("--defaults-file", "[client]\nssl-mdoe=required", "unknown TLS option `ssl_mdoe`"),
         ("--env-file", "DATABASE_URL='secret", "no valid line DATABASE_URL"),
         ("--env-file", "DATABASE_URL=secret\nDATABASE_URL=other", "twice"),
+        ("--env-file", "DATABASE_URL=mysql://app:secret@localhost?socket=/none/${UNSET}", "`UNSET`, which is not set"),
+        ("--env-file", "DIR=$NO_DIR\nDATABASE_URL=mysql://localhost?socket=/none/$DIR", "`NO_DIR`, which is not set"),
+        ("--env-file", "DATABASE_URL=mysql://app:top$secret@localhost?socket=/none", "%24"),
         ("--env-file", "D\0A\0", "save it as UTF-8"),
     ] {
         let refused = log_in("", option, content);
         assert_one_sentence(&refused.stderr, message);
         assert!(refused.status == 64 && !refused.stderr.contains("secret"), "{refused:?}");
+    }
+}
+
+#[test]
+fn other_lines_of_an_env_file_do_not_hide_the_url() {
+    for other in [
+        "TITLE=Bob's shop",
+        "; don't edit",
+        "SIZE=27\"",
+        "SEASON='tis",
+        "FOLDER=C:\\",
+        "OTHER=${UNSET}",
+        "NOTE=\"three\nDATABASE_URL=no\nlines\"",
+    ] {
+        for quote in ["", "'", "\""] {
+            let content = format!("{other}\nDATABASE_URL={quote}{}{quote}\nOWNER=Ann's shop\n", server().tcp_url());
+            let free = log_in("", "--env-file", &content);
+            assert_eq!(free.stdout, "`x` is free\n", "{content}: {}", free.stderr);
+        }
+    }
+}
+
+#[test]
+fn an_env_file_expands_variables_as_a_shell_does() {
+    for value in [
+        "${UNSET:-3307}",
+        "${EMPTY:-a}${EMPTY-b}${UNSET-c}$EMPTY",
+        "${DB_NAME:-$UNSET}${UNSET:-${DB_NAME}}",
+        "\"$DB_NAME\"'$DB_NAME'\\$a # it's a comment",
+        "${DB_NAME:?is required}$SHELL",
+    ] {
+        let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
+        let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
+        assert_one_sentence(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
     }
 }

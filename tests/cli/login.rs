@@ -1,8 +1,8 @@
 //! Passwords and encryption.
 
-use std::fs;
+use std::{fs, net::TcpListener};
 
-use diesel::connection::SimpleConnection;
+use diesel::{connection::SimpleConnection, prelude::*};
 use testkit::{
     program::Program,
     world::{connect, fresh, has_tls, is_mysql, server, wait_until},
@@ -165,8 +165,11 @@ fn a_client_certificate_implies_encryption() {
 fn an_application_s_url_works_and_a_misspelt_tls_option_does_not() {
     let url = server().tcp_url().replace("mysql://", "mariadb://");
     let holder = |query: &str| finish(tool_at(&format!("{url}?{query}"), &["holder", "x"]));
-    assert_eq!(holder("local_infile=false&charset=utf8mb4").stdout, "`x` is free\n");
-    for misspelt in ["sslmode", "ssl-mode", "sll_mode", "tls"] {
+    for query in ["local_infile=false&charset=utf8mb4", "connect_timeout=10", "ssl-mode=PREFERRED"] {
+        MysqlConnection::establish(&format!("{}?{query}", server().tcp_url())).expect(query);
+        assert_eq!(holder(query).stdout, "`x` is free\n", "{query}");
+    }
+    for misspelt in ["sslmode", "ssl-mdoe", "sll_mode", "tls"] {
         let refused = holder(&format!("{misspelt}=required"));
         assert_eq!(refused.status, 64);
         assert_one_sentence(&refused.stderr, misspelt);
@@ -179,4 +182,11 @@ fn a_wrong_password_is_not_retried_and_never_silent() {
     let refused = finish(tool_at(&url, &["run", "-q", "-E", "0", "-w", "1h", "x", "true"]));
     assert_eq!(refused.status, 69);
     assert_one_sentence(&refused.stderr, "Access denied");
+}
+
+#[test]
+fn the_url_limits_the_time_to_connect() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("mysql://root@{}?connect_timeout=1", silent.local_addr().unwrap());
+    assert_one_sentence(&finish(tool_at(&url, &["holder", "x"])).stderr, "no answer within 1s");
 }

@@ -3,6 +3,7 @@
 //! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod breaking;
+mod certificates;
 mod credential_files;
 mod cron;
 mod descendants;
@@ -15,6 +16,7 @@ mod jobs;
 mod listing;
 mod login;
 mod manual;
+mod option_files;
 mod output;
 mod quorum;
 mod recipes;

@@ -103,6 +103,14 @@ fn an_argument_that_may_be_a_url_is_refused_and_not_repeated() {
 
 #[test]
 fn a_url_does_not_become_the_name_of_a_lock() {
-    let refused = finish(tool(&["run", "mysql://app:topsecret@db/shop", "true"]));
-    assert!(refused.status == 64 && !refused.stderr.contains("topsecret"), "{refused:?}");
+    let url = "mysql://app:topsecret@db/shop";
+    for arguments in
+        [&["run", url, "true"][..], &["holder", url], &["break", url], &["jobs", url, "--success-within", "1h"]]
+    {
+        let refused = finish(tool(arguments));
+        assert!([3, 64].contains(&refused.status) && !format!("{refused:?}").contains("topsecret"), "{refused:?}");
+    }
+    for name in ["https://example.org/@feed", "mail:ann@example.org"] {
+        assert_eq!(finish(tool(&["holder", name])).stdout, format!("`{name}` is free\n"));
+    }
 }

@@ -13,7 +13,14 @@ fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
     let folder = tempfile::tempdir().unwrap();
     symlink(format!("{SCRIPTS}/{script}"), folder.path().join(program)).unwrap();
+    let line = line.replace("/usr/local/bin/named-lock", env!("CARGO_BIN_EXE_named-lock"));
     (line.replace("/srv/shop", folder.path().to_str().unwrap()), folder)
+}
+
+/// Starts a line as cron and systemd do: in a session of its own, without input, and with only these variables.
+fn start_as_service(environment: &str, line: &str) -> Program {
+    let start = format!("exec setsid env -i {environment} /bin/sh -c \"exec $0\" </dev/null");
+    Program::start(shell(&start).arg(line))
 }
 
 #[test]
@@ -22,7 +29,7 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
     let database = database();
     assert_eq!(finish(tool_at(&database.url, &["init", "--apply"])).status, 0);
     fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", database.url)).unwrap();
-    let hosts = [(); 3].map(|()| finish(shell(&format!("env -i PATH=\"$PATH\" {line}"))));
+    let hosts = [(); 3].map(|()| start_as_service("PATH=/usr/bin:/bin SHELL=/bin/sh", &line).finish());
     assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
     assert!(hosts[0].stdout.ends_with("T02:00:00Z\n"), "{hosts:?}");
     // The next period may begin during the test.
@@ -31,10 +38,10 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
 
 #[test]
 fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
-    let (line, folder) = recipe("ExecStart=/usr/local/bin/named-lock ", "worker", "job");
-    let (_, socket) = server().url().split_once("unix_socket=").unwrap();
+    let (line, folder) = recipe("ExecStart=", "worker", "job");
+    let socket = socket(server());
     fs::write(folder.path().join("my.cnf"), format!("[client]\nuser=root\nsocket={socket}\n")).unwrap();
-    let start = || Program::start(&mut tool_at("", &line.split(' ').collect::<Vec<_>>()));
+    let start = || start_as_service("--ignore-signal=PIPE PATH=/usr/local/bin:/usr/bin:/bin", &line);
     let active = start();
     active.stdout.wait_for("step=");
     for mut host in [active, start()] {

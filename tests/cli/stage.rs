@@ -80,6 +80,10 @@ pub fn private_server() -> Server {
     Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}"))
 }
 
+pub fn socket(server: &Server) -> &str {
+    server.url().split_once("unix_socket=").expect("a private server").1
+}
+
 pub fn connect_to(server: &Server) -> MysqlConnection {
     MysqlConnection::establish(server.url()).expect("a connection")
 }

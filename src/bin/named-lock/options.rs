@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     run::Run,
     server::{Credentials, Node, Server, nodes},
-    values::{lock_name, positive_duration},
+    values::{positional_name, positive_duration},
 };
 
 /// Named locks of a MySQL or MariaDB server, for the shell and for operators
@@ -88,7 +88,7 @@ pub struct Doctor {
     pub server: Server,
 }
 
-/// Kills the session that holds a lock. Dangerous: its program may continue, and not alone
+/// Kills the session that holds a lock. Dangerous: its program keeps running, and may overlap with the next holder
 ///
 /// The holder's program is not asked. Its open transaction is rolled back, its other named locks are freed, and the next waiter gets
 /// the lock at once, although the program of the old holder may continue. Stop that program first, if you can.
@@ -99,7 +99,7 @@ pub struct Doctor {
 #[command(after_help = exit_status::OF_BREAK)]
 pub struct Break {
     /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
-    #[arg(value_parser = lock_name)]
+    #[arg(value_parser = positional_name)]
     pub name: LockName,
 
     /// Don't ask
@@ -117,7 +117,7 @@ pub struct Break {
 #[command(after_help = exit_status::OF_HOLDER)]
 pub struct Holder {
     /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
-    #[arg(value_parser = lock_name)]
+    #[arg(value_parser = positional_name)]
     pub name: LockName,
 
     #[command(flatten)]
@@ -132,7 +132,7 @@ pub struct Holder {
 #[command(after_help = exit_status::OF_QUORUM)]
 pub struct Quorum {
     /// The lock
-    #[arg(value_parser = lock_name)]
+    #[arg(value_parser = positional_name)]
     pub name: LockName,
 
     /// A node and its server, such as db-1=mysql://user@host/database; as often as there are nodes
@@ -161,7 +161,7 @@ impl Quorum {
 #[command(after_help = exit_status::OF_JOBS)]
 pub struct Jobs {
     /// Only this job
-    #[arg(value_parser = lock_name)]
+    #[arg(value_parser = positional_name)]
     pub name: Option<LockName>,
 
     /// Print JSON

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use diesel_named_lock::{InvalidName, LockName};
+use url::Url;
 
 /// The errors of the library name what can be done in Rust.
 pub fn lock_name(text: &str) -> Result<LockName, String> {
@@ -11,6 +12,15 @@ pub fn lock_name(text: &str) -> Result<LockName, String> {
         InvalidName::Character { .. } => "a name has no characters above U+FFFF".to_owned(),
         error => error.to_string(),
     })
+}
+
+/// Parses a name where the server's URL may be given by mistake. The output would repeat its password.
+pub fn positional_name(text: &str) -> Result<LockName, String> {
+    let is_server = ["mysql://", "mariadb://"].iter().any(|scheme| text.starts_with(scheme)) && text.contains('@');
+    if is_server || Url::parse(text).is_ok_and(|url| url.password().is_some()) {
+        return Err("a server's URL comes after --url".to_owned());
+    }
+    lock_name(text)
 }
 
 /// Parses seconds, as flock(1) does, or a time with units.

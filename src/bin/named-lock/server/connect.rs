@@ -6,7 +6,7 @@ use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts};
 use tokio::time::timeout;
 
-use super::{Address, tls::without_name_check};
+use super::{Address, tls};
 use crate::failure::Failure;
 
 /// For each step: a host that does not answer is given up.
@@ -14,6 +14,9 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317, 1927).
 const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 1927];
+
+/// The error numbers of a login without the encryption that the account (1045, 1698) or the server (3159) requires. A wrong password has the same.
+const DENIED: [u16; 3] = [1045, 1698, 3159];
 
 pub struct ConnectError {
     pub text: String,
@@ -29,9 +32,9 @@ impl From<ConnectError> for Failure {
 
 impl Address {
     pub async fn connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        match timeout(ANSWER_LIMIT, self.try_connect()).await {
+        match timeout(self.connect_timeout, self.try_connect()).await {
             Ok(connected) => connected,
-            Err(_) => Err(self.error(format!("no answer within {ANSWER_LIMIT:?}"), true)),
+            Err(_) => Err(self.error(format!("no answer within {:?}", self.connect_timeout), true)),
         }
     }
 
@@ -42,26 +45,35 @@ impl Address {
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
                 Some(unreadable) => self.error(unreadable, false),
-                None => self.error(innermost(&error), is_transient(&error)),
+                None => self.error(explain(&error, &opts), is_transient(&error)),
             }
         })?;
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
     }
 
     async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
-        let tls = match Conn::new(opts.clone()).await {
-            Ok(conn) => return Ok(conn),
-            Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => None,
-            Err(error) => {
-                Some(opts.ssl_opts().and_then(|tls| without_name_check(tls, &innermost(&error))).ok_or(error)?)
+        match Conn::new(opts.clone()).await {
+            Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => {
+                Conn::new(self.opts.clone().ssl_opts(None)).await
             }
-        };
-        Conn::new(self.opts.clone().ssl_opts(tls)).await
+            connected => connected,
+        }
     }
 
     fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
         ConnectError { text: format!("no connection to the server at {}: {why}", self.shown), is_transient }
     }
+}
+
+fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
+    let text = innermost(error);
+    let remedy = match error {
+        mysql_async::Error::Server(error) if DENIED.contains(&error.code) => (opts.ssl_opts().is_none()
+            && opts.socket().is_none())
+        .then_some("the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file"),
+        _ => tls::remedy(&text),
+    };
+    remedy.map(|remedy| format!("{text}; {remedy}")).unwrap_or(text)
 }
 
 fn is_transient(error: &mysql_async::Error) -> bool {

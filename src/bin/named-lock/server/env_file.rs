@@ -1,20 +1,135 @@
 //! Reads `DATABASE_URL` from an application's `.env` file.
+//!
+//! The syntax is that of dotenvy, which Diesel uses. That crate silently expands unset variables and `${NAME:-default}` to nothing, which
+//! can lead to another server, and it loses the rest of a file after a lone quote.
 
-use std::path::Path;
+use std::{collections::HashMap, env, path::Path};
 
 use super::text_file::TextFile;
 use crate::failure::Failure;
 
+/// A value, or why it can't be expanded. That matters only if the URL depends on it.
+type Value = Result<String, String>;
+
 pub fn database_url(path: &Path) -> Result<String, Failure> {
     let file = TextFile { kind: "env file", path };
     let text = file.read()?;
-    // Other variables may be in a syntax that only Docker or systemd accepts, so their errors are skipped.
-    let variables = dotenvy::from_read_iter(text.as_bytes()).flatten();
-    let mut urls = variables.filter(|(name, url)| name == "DATABASE_URL" && !url.is_empty()).map(|(_, url)| url);
-    match urls.next() {
-        // Diesel would use the first, and a shell the last.
-        Some(url) if urls.any(|other| other != url) => Err(file.invalid("it sets DATABASE_URL twice; remove one")),
-        Some(url) => Ok(url),
-        None => Err(file.invalid("it has no valid line DATABASE_URL=…, or a quote before that line is not closed")),
+    let (mut parser, mut urls) = (Parser { rest: &text, variables: HashMap::new() }, Vec::new());
+    while !parser.rest.is_empty() {
+        let line = parser.rest;
+        match parser.assignment() {
+            Some((name, value)) => {
+                if name == "DATABASE_URL" && value.as_deref() != Ok("") {
+                    urls.push(value.clone().map_err(|why| file.invalid(format!("DATABASE_URL {why}")))?);
+                }
+                parser.variables.insert(name, value);
+            }
+            // It is a comment, or in a syntax that only Docker or systemd accepts.
+            None => parser.rest = line,
+        }
+        parser.take_while(|c| c != '\n');
+        parser.eat("\n");
     }
+    urls.dedup();
+    match &urls[..] {
+        [] => Err(file.invalid("it has no valid line DATABASE_URL=…")),
+        [url] => Ok(url.clone()),
+        // Diesel would use the first, and a shell the last.
+        _ => Err(file.invalid("it sets DATABASE_URL twice; remove one")),
+    }
+}
+
+/// Its methods return `None` at a syntax error.
+struct Parser<'a> {
+    rest: &'a str,
+    variables: HashMap<&'a str, Value>,
+}
+
+impl<'a> Parser<'a> {
+    fn assignment(&mut self) -> Option<(&'a str, Value)> {
+        let words = self.take_while(|c| is_in_name(c) || is_blank(c) || c == '.');
+        let (["export", name] | [name]) = words.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        self.eat("=").then_some(())?;
+        self.take_while(is_blank);
+        let value = if self.rest.starts_with('#') { Ok(String::new()) } else { self.value(char::is_whitespace)? };
+        self.take_while(is_blank);
+        (self.rest.is_empty() || self.rest.starts_with(['\n', '#'])).then_some((name, value))
+    }
+
+    fn value(&mut self, is_end: fn(char) -> bool) -> Option<Value> {
+        // A quote further on, as in `Bob's`, must not swallow the next lines.
+        let mut may_span_lines = self.rest.starts_with(['"', '\'']);
+        let (mut parts, mut quote) = (Vec::new(), None);
+        while let Some(c) = self.next_if(|c| quote.is_some() || !is_end(c)) {
+            match (quote, c) {
+                (_, '\n') if !may_span_lines => return None,
+                (None, '"' | '\'') => quote = Some(c),
+                (Some(open), _) if open == c => (quote, may_span_lines) = (None, false),
+                (None | Some('"'), '$') => parts.push(self.variable()?),
+                (None | Some('"'), '\\') if self.eat("n") => parts.push(Ok("\n".into())),
+                (None | Some('"'), '\\') => parts.push(Ok(self.next_if(|c| "\\'\"$ ".contains(c)).unwrap_or(c).into())),
+                _ => parts.push(Ok(c.into())),
+            }
+        }
+        quote.is_none().then(|| parts.into_iter().collect())
+    }
+
+    /// Expands what follows a `$`.
+    fn variable(&mut self) -> Option<Value> {
+        if !self.eat("{") {
+            let name = self.take_while(is_in_name);
+            return Some(self.unbraced(name));
+        }
+        let name = self.take_while(|c| is_in_name(c) || c == '.');
+        let is_empty_unset = self.eat(":");
+        let mut value = self.look_up(name).filter(|value| !is_empty_unset || value.as_deref() != Ok(""));
+        if self.eat("-") {
+            value = value.or(Some(self.value(|c| c == '}')?));
+        } else if self.eat("?") {
+            self.take_while(|c| c != '}' && c != '\n');
+        }
+        self.eat("}").then(|| value.unwrap_or_else(|| unset(name)))
+    }
+
+    fn unbraced(&self, name: &str) -> Value {
+        // For dotenvy, `$APP_test` means `${APP}_test`.
+        let (head, tail) = name.split_at(name.find('_').unwrap_or(name.len()));
+        match self.look_up(name).or_else(|| Some(self.look_up(head)?.map(|value| value + tail))) {
+            Some(value) => value,
+            None if name.is_empty() => Ok("$".into()),
+            None if name.chars().all(|c| c.is_ascii_uppercase() || c == '_') => unset(name),
+            // The name may be the end of a password, so it is not shown.
+            None => Err("has a `$` before a name that is not set; in a password, write it as %24".into()),
+        }
+    }
+
+    fn look_up(&self, name: &str) -> Option<Value> {
+        env::var(name).ok().map(Ok).or_else(|| self.variables.get(name).cloned())
+    }
+
+    fn eat(&mut self, prefix: &str) -> bool {
+        self.rest.strip_prefix(prefix).inspect(|rest| self.rest = rest).is_some()
+    }
+
+    fn next_if(&mut self, accept: impl Fn(char) -> bool) -> Option<char> {
+        self.rest.chars().next().filter(|c| accept(*c)).inspect(|c| self.rest = &self.rest[c.len_utf8()..])
+    }
+
+    fn take_while(&mut self, accept: impl Fn(char) -> bool) -> &'a str {
+        let (taken, rest) = self.rest.split_at(self.rest.find(|c| !accept(c)).unwrap_or(self.rest.len()));
+        self.rest = rest;
+        taken
+    }
+}
+
+fn unset(name: &str) -> Value {
+    Err(format!("needs the variable `{name}`, which is not set; set it, or write ${{{name}:-default}}"))
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+fn is_blank(c: char) -> bool {
+    c.is_whitespace() && c != '\n'
 }

@@ -3,6 +3,7 @@
 mod connect;
 mod env_file;
 mod option_file;
+mod system;
 mod text_file;
 mod tls;
 mod url;
@@ -13,7 +14,7 @@ use clap::Args;
 
 pub use self::{connect::ANSWER_LIMIT, url::Address};
 use self::{option_file::ClientOptions, text_file::TextFile};
-use crate::failure::Failure;
+use crate::{failure::Failure, output::complain};
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
 // Without what was given: it may be a URL with a password.
@@ -37,8 +38,7 @@ pub struct Server {
 
 #[derive(Args)]
 pub struct Credentials {
-    /// A MySQL option file, such as ~/.my.cnf. Its client group supplies what the URL leaves out. If it has a host or a socket, no URL is
-    /// needed
+    /// A MySQL option file, such as ~/.my.cnf. Its client groups supply what the URL leaves out, or the whole address
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     defaults_file: Option<PathBuf>,
 
@@ -65,11 +65,26 @@ impl Server {
             None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()).filter(|url| !url.is_empty()),
         };
         let defaults = self.credentials.defaults()?;
-        // Falling back to localhost could give each host a lock of its own.
-        if url.is_none() && defaults.get("host").or(defaults.get("socket")).is_none() {
+        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of any client.
+        if url.is_none() && self.credentials.defaults_file.is_none() {
             return Err(Failure::usage(NO_SERVER));
         }
-        Ok(address(url.as_deref(), &defaults)?.with_any_password(self.credentials.password()?))
+        // Whether there is a password may decide between TCP and a socket.
+        let password = self.credentials.password()?;
+        let defaults = defaults.with_password(password.clone());
+        let address = address(url.as_deref(), &defaults)?;
+        let is_inherited = self.url.is_none() && self.env_file.is_none();
+        if is_inherited
+            && defaults.names_server()
+            && let Ok(Address { shown, .. }) = Address::new(None, &defaults)
+            && shown != address.shown
+        {
+            complain(format!(
+                "warning: using the server {} from DATABASE_URL, and not {shown} from the option file; unset the variable, or give --url",
+                address.shown
+            ));
+        }
+        Ok(address.with_any_password(password))
     }
 }
 

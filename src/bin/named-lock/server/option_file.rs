@@ -1,85 +1,139 @@
-//! Reads the group `[client]` of a MySQL option file.
+//! Reads the options for all clients from a MySQL or MariaDB option file.
 
-use std::{collections::HashMap, fs, path::Path};
+use std::{
+    collections::HashMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
-use configparser::ini::Ini;
-
-use super::text_file::TextFile;
+use super::{
+    system,
+    text_file::TextFile,
+    tls::{Mode, Tls},
+};
 use crate::failure::Failure;
+
+const GROUPS: [&str; 3] = ["client", "client-server", "client-mariadb"];
 
 /// Ends a cycle of `!include`.
 const MAX_DEPTH: usize = 10;
 
 /// The options that begin with `ssl`. Another one is misspelt, or asks for a check that this program can't make.
-const TLS_OPTIONS: [&str; 6] = ["ssl", "ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "ssl_verify_server_cert"];
+const TLS_OPTIONS: [&str; 7] =
+    ["ssl", "ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "ssl_cipher", "ssl_verify_server_cert"];
 
-/// The options, with `_` for `-` in their names. A switch has no value.
 #[derive(Default)]
-pub struct ClientOptions(HashMap<String, Option<String>>);
+pub struct ClientOptions {
+    /// The last value of each option, with `_` for `-` in its name. That of a switch may be empty.
+    values: HashMap<String, String>,
+    has_group: bool,
+}
 
 impl ClientOptions {
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let file = TextFile { kind: "option file", path };
-        let mut ini = Ini::new();
-        // `#` starts no comment between quotes, which the parser does not know.
-        ini.set_inline_comment_symbols(Some(&[]));
-        let mut groups = ini.read(expand(path, 0)?).map_err(|error| file.invalid(error))?;
-        let client = groups.remove("client").ok_or_else(|| file.invalid("it has no group [client]"))?;
-        if let Some(name) = client.keys().find(|name| name.starts_with("ssl") && !TLS_OPTIONS.contains(&name.as_str()))
-        {
-            return Err(file.invalid(format!("unknown TLS option `{name}`; known are {}", TLS_OPTIONS.join(", "))));
-        }
-        Ok(Self(client.into_iter().map(|(name, value)| (name, value.as_deref().map(unquote))).collect()))
+        let mut options = Self::default();
+        options.include(path, false, 0)?;
+        if options.has_group { Ok(options) } else { Err(option_file(path).invalid("it has no group [client]")) }
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name)?.as_deref().filter(|value| !value.is_empty())
+        self.values.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Returns MySQL's `ssl-mode`, or what MariaDB's switches amount to.
-    pub fn ssl_mode(&self) -> Option<&str> {
-        self.get("ssl_mode")
-            .or(self.is_on("ssl_verify_server_cert").then_some("verify_identity"))
-            .or(self.is_on("ssl").then_some("required"))
+    pub fn with_password(mut self, password: Option<String>) -> Self {
+        self.values.extend(password.map(|password| ("password".into(), password)));
+        self
+    }
+
+    pub fn names_server(&self) -> bool {
+        ["host", "port", "socket"].into_iter().any(|name| self.get(name).is_some())
+    }
+
+    /// Returns the socket for `localhost`, or `None` for TCP.
+    pub fn socket(&self, has_url: bool) -> Option<String> {
+        if self.get("protocol").is_some_and(|protocol| protocol.eq_ignore_ascii_case("tcp")) {
+            return None;
+        }
+        // Released versions use TCP in these cases, and the system's socket may belong to another server.
+        let has_credentials = self.get("password").or(self.get("ssl_cert")).is_some();
+        let means_tcp = has_url || self.get("port").is_some() || (self.get("host").is_some() && has_credentials);
+        self.get("socket").map(Into::into).or_else(|| system::socket().filter(|_| !means_tcp))
+    }
+
+    /// The mode is MySQL's `ssl-mode`, or what MariaDB's switches amount to.
+    pub fn tls(&self) -> Result<Tls, String> {
+        let mode = match self.get("ssl_mode") {
+            Some(mode) => Some(Mode::parse(mode)?),
+            None if self.is_on("ssl_verify_server_cert") => Some(Mode::VerifyIdentity),
+            None => self.is_on("ssl").then_some(Mode::Required),
+        };
+        let [ca, cert, key] = ["ssl_ca", "ssl_cert", "ssl_key"].map(|name| self.get(name).map(Into::into));
+        Ok(Tls { mode, ca, cert, key })
     }
 
     fn is_on(&self, name: &str) -> bool {
-        let is_off = |value: &str| ["0", "off", "false"].contains(&&*value.to_lowercase());
-        self.0.contains_key(name) && !self.get(name).is_some_and(is_off)
+        self.values.get(name).is_some_and(|value| !["0", "off", "false"].contains(&&*value.to_lowercase()))
+    }
+
+    fn include(&mut self, path: &Path, mut is_for_clients: bool, depth: usize) -> Result<(), Failure> {
+        let file = option_file(path);
+        if depth > MAX_DEPTH {
+            return Err(file.invalid("it includes itself"));
+        }
+        for (line, number) in file.read()?.lines().map(str::trim).zip(1..) {
+            let invalid = |why: &str| file.invalid(format!("line {number}: {why}"));
+            if line.starts_with('!') {
+                for path in included_files(line).map_err(|why| invalid(&why))? {
+                    self.include(&path, is_for_clients, depth + 1)?;
+                }
+            } else if let Some(header) = line.strip_prefix('[') {
+                let (group, _) = header.split_once(']').ok_or_else(|| invalid("a `]` is missing"))?;
+                is_for_clients = GROUPS.contains(&&*group.trim().to_lowercase());
+                self.has_group |= is_for_clients;
+            } else if is_for_clients && !line.starts_with(';') {
+                self.set(without_comment(line)).map_err(|why| invalid(&why))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, line: &str) -> Result<(), String> {
+        let (name, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
+        let name = name.trim().to_lowercase().replace('-', "_");
+        let name = name.trim_start_matches("loose_").trim_start_matches("enable_");
+        let (name, value) = match name.split_once('_') {
+            Some(("skip" | "disable", name @ ("ssl" | "ssl_verify_server_cert"))) => (name, "0".into()),
+            _ => (name, unquote(value.trim())),
+        };
+        if name.starts_with("ssl") && !TLS_OPTIONS.contains(&name) {
+            return Err(format!("unknown TLS option `{name}`; known are {}", TLS_OPTIONS.join(", ")));
+        }
+        if matches!(name, "ssl_ca" | "ssl_cert" | "ssl_key" | "ssl_cipher") && !value.is_empty() {
+            self.values.insert("ssl".into(), "1".into());
+        }
+        self.values.insert(name.into(), value);
+        Ok(())
     }
 }
 
-/// Turns a file into plain INI: with the files that it includes, and with one spelling of each name, so that the last value wins.
-fn expand(path: &Path, depth: usize) -> Result<String, Failure> {
-    let file = TextFile { kind: "option file", path };
-    if depth > MAX_DEPTH {
-        return Err(file.invalid("it includes itself"));
-    }
-    let text = file.read()?;
-    let (mut lines, mut group) = (Vec::new(), "");
-    for line in text.lines().map(str::trim) {
-        let included = match line.split_once(char::is_whitespace).map(|(word, rest)| (word, rest.trim())) {
-            Some(("!include", path)) => vec![path.into()],
-            Some(("!includedir", folder)) => {
-                let entries = fs::read_dir(folder).map_err(|error| file.invalid(format!("{folder}: {error}")))?;
-                let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-                paths.retain(|path| path.extension().is_some_and(|extension| extension == "cnf"));
-                paths.sort();
-                paths
-            }
-            _ => {
-                let line = without_comment(line);
-                group = if line.starts_with('[') { line } else { group };
-                let (name, value) = line.split_at(line.find('=').unwrap_or(line.len()));
-                lines.push(format!("{}{value}", name.replace('-', "_").trim_start_matches("loose_")));
-                continue;
-            }
-        };
-        for path in included {
-            lines.extend([expand(&path, depth + 1)?, group.to_owned()]);
+fn option_file(path: &Path) -> TextFile<'_> {
+    TextFile { kind: "option file", path }
+}
+
+/// Like the clients, it skips a missing file, but not a missing folder.
+fn included_files(directive: &str) -> Result<Vec<PathBuf>, String> {
+    let mut paths = match directive.split_once(char::is_whitespace).map(|(word, rest)| (word, rest.trim())) {
+        Some(("!include", path)) => vec![PathBuf::from(path)],
+        Some(("!includedir", folder)) => {
+            let entries = fs::read_dir(folder).map_err(|error| format!("{folder}: {error}"))?;
+            let paths = entries.flatten().map(|entry| entry.path());
+            paths.filter(|path| path.extension().is_some_and(|extension| extension == "cnf")).collect()
         }
-    }
-    Ok(lines.join("\n"))
+        _ => Vec::new(),
+    };
+    paths.retain(|path| path.try_exists().unwrap_or(true));
+    paths.sort();
+    Ok(paths)
 }
 
 fn without_comment(line: &str) -> &str {

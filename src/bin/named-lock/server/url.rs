@@ -1,11 +1,17 @@
 //! Translates an application's URL, as Diesel and `diesel-async` accept it, for the driver of this program.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use mysql_async::{Opts, OptsBuilder};
 use url::Url;
 
-use super::{option_file::ClientOptions, tls::Tls};
+use super::{
+    ANSWER_LIMIT,
+    option_file::ClientOptions,
+    system,
+    tls::{Mode, Tls},
+};
+use crate::values::duration;
 
 /// A host that vanishes while a lock is waited for would not be noticed otherwise.
 const KEEPALIVE_MS: &str = "60000";
@@ -28,6 +34,7 @@ const IGNORED: [&str; 9] = [
 pub struct Address {
     pub(super) opts: OptsBuilder,
     pub(super) tls: Tls,
+    pub(super) connect_timeout: Duration,
     /// Without user and password, for messages.
     pub shown: String,
 }
@@ -35,34 +42,38 @@ pub struct Address {
 impl Address {
     /// Takes what the URL leaves out from `defaults`. No error contains the password.
     pub(super) fn new(url: Option<&str>, defaults: &ClientOptions) -> Result<Self, String> {
-        let default_host = defaults.get("host").filter(|_| url.is_none());
+        let has_url = url.is_some();
         let mut url = parse(url.unwrap_or("mysql://localhost"))?;
         let mut parameters: BTreeMap<_, _> = url.query_pairs().into_owned().collect();
         parameters.retain(|name, _| !IGNORED.contains(&name.as_str()));
-        let mut take = |name, default: Option<&str>| parameters.remove(name).or(default.map(str::to_owned));
-        let [ca, cert, key] = ["ssl_ca", "ssl_cert", "ssl_key"].map(|name| take(name, defaults.get(name)));
-        let tls = Tls { mode: take("ssl_mode", defaults.ssl_mode()).map(|mode| mode.to_lowercase()), ca, cert, key };
+        let mut take = |name: &str| parameters.remove(name).or_else(|| parameters.remove(&name.replace('_', "-")));
+        let mode = take("ssl_mode").as_deref().map(Mode::parse).transpose()?;
+        let tls = Tls { mode, ca: take("ssl_ca"), cert: take("ssl_cert"), key: take("ssl_key") };
+        let connect_timeout = match take("connect_timeout").as_deref().map(duration) {
+            None | Some(Ok(Duration::ZERO)) => ANSWER_LIMIT,
+            Some(time) => time.map_err(|why| format!("`connect_timeout`: {why}"))?,
+        };
 
-        let host = default_host.or(url.host_str()).unwrap_or_default().to_owned();
-        let wants_tcp = defaults.get("protocol").is_some_and(|protocol| protocol.eq_ignore_ascii_case("tcp"));
-        let default_socket =
-            defaults.get("socket").filter(|_| host == "localhost" && url.port().is_none() && !wants_tcp);
-        let socket = take("unix_socket", None).or(take("socket", default_socket));
+        let host = defaults.get("host").filter(|_| !has_url).or(url.host_str()).unwrap_or_default().to_owned();
+        let socket = take("unix_socket").or(take("socket"));
         let port = match (url.port(), defaults.get("port")) {
             (None, Some(port)) => port.parse().map_err(|_| "the option file's `port` is no number up to 65535")?,
             (port, _) => port.unwrap_or(3306),
         };
-        let shown = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
 
         // The URL's own values come later, and win. With `prefer_socket`, the driver would bypass a local proxy.
         let ours = [("tcp_keepalive", KEEPALIVE_MS), ("prefer_socket", "false")];
         url.query_pairs_mut().clear().extend_pairs(ours).extend_pairs(parameters);
         let given = Opts::from_url(url.as_str()).map_err(|error| error.to_string())?;
+        let may_use_socket = host == "localhost" && url.port().is_none() && !tls.is_required(given.ssl_opts());
+        let socket = socket.or_else(|| defaults.socket(has_url).filter(|_| may_use_socket));
+        let shown = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
+        let tls = tls.or(defaults.tls()?, given.ssl_opts());
         let opts = OptsBuilder::from_opts(given.clone())
             // The driver would look up `[::1]` as a name.
             .ip_or_hostname(host.trim_matches(['[', ']']))
             .tcp_port(port)
-            .user(given.user().or(defaults.get("user")))
+            .user(given.user().or(defaults.get("user")).map(str::to_owned).or_else(system::user))
             .pass(given.pass().or(defaults.get("password")))
             .db_name(given.db_name().or(defaults.get("database")))
             // On a socket, the driver would ask for TLS and then not speak it.
@@ -71,7 +82,7 @@ impl Address {
             // `diesel-async` sets these two as well.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, shown })
+        Ok(Self { opts, tls, connect_timeout, shown })
     }
 
     pub fn database(&self) -> Option<String> {

@@ -1,0 +1,23 @@
+//! What the `mariadb` and `mysql` clients take from the system if nothing else names it.
+
+use std::{env, fs, path::Path};
+
+use rustix::process::geteuid;
+
+/// Those of Debian, Red Hat and SUSE. `/tmp/mysql.sock` is left out, because any user could create it and collect passwords.
+const SOCKETS: [&str; 3] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/run/mysql/mysql.sock"];
+
+pub fn socket() -> Option<String> {
+    variable("MYSQL_UNIX_PORT").or_else(|| SOCKETS.into_iter().find(|path| Path::new(path).exists()).map(Into::into))
+}
+
+/// Returns the login name. Services and containers often have no variable for it.
+pub fn user() -> Option<String> {
+    let (id, accounts) = (geteuid().as_raw().to_string(), fs::read_to_string("/etc/passwd").unwrap_or_default());
+    let account = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    account.and_then(|line| line.split(':').next()).map(Into::into).or(variable("USER")).or(variable("LOGNAME"))
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}

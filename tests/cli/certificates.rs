@@ -1,0 +1,118 @@
+//! Servers with certificates as operators make them.
+
+use std::{fs, process::Command};
+
+use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
+use tempfile::TempDir;
+use test_server::{Product, Server};
+use testkit::program::Finished;
+
+use crate::{option_files::port, stage::*};
+
+/// No certificate is for the server's name. That of version 1 is made as in MariaDB's manual.
+const OPENSSL: &str = "set -e
+    openssl genrsa -out key.pem 2048
+    for name in ca other; do openssl req -x509 -key key.pem -subj /CN=$name -out $name.pem; done
+    openssl req -x509 -key key.pem -subj /CN=db -addext basicConstraints=CA:FALSE -out self_signed.pem
+    openssl req -new -key key.pem -subj /CN=db -out request.pem
+    openssl x509 -req -in request.pem -CA ca.pem -CAkey key.pem -set_serial 1 -out signed.pem -extfile <(echo subjectAltName=DNS:db)
+    openssl req -x509v1 -config /dev/null -in request.pem -CA ca.pem -CAkey key.pem -set_serial 2 -out version_1.pem ||
+        openssl x509 -req -in request.pem -CA ca.pem -CAkey key.pem -set_serial 2 -out version_1.pem";
+
+/// Its account `app` can log in only with encryption.
+struct TlsServer {
+    server: Server,
+    folder: TempDir,
+}
+
+impl TlsServer {
+    fn start(certificate: &str) -> Option<Self> {
+        if testkit::world::is_mysql_5_7() {
+            eprintln!("NOT TESTED: this server has no TLS that the program supports");
+            return None;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let made = shell(OPENSSL).current_dir(&folder).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        let path = folder.path().display();
+        let options = [format!("--ssl-cert={path}/{certificate}"), format!("--ssl-key={path}/key.pem")];
+        let server = Server::start_with(Product::wanted(), &options).unwrap();
+        connect_to(&server).batch_execute("CREATE USER app IDENTIFIED BY 'secret' REQUIRE SSL").unwrap();
+        Some(Self { server, folder })
+    }
+
+    fn finish(&self, mut command: Command, options: &str) -> Finished {
+        let login = format!("[client]\nhost=127.0.0.1\nport={}\nuser=app\npassword=secret", port(&self.server));
+        fs::write(self.folder.path().join("my.cnf"), format!("{login}\n{options}\n")).unwrap();
+        command.current_dir(&self.folder);
+        finish(command)
+    }
+
+    fn log_in(&self, query: &str, options: &str) -> Finished {
+        let url = format!("mysql://127.0.0.1:{}?{query}", port(&self.server));
+        self.finish(tool_at(&url, &["run", "--defaults-file=my.cnf", "x", "true"]), options)
+    }
+
+    fn failed_handshakes(&self) -> String {
+        let query = diesel::dsl::sql::<(Text, Text)>("SHOW GLOBAL STATUS LIKE 'Aborted_connects'");
+        query.get_result::<(String, String)>(&mut connect_to(&self.server)).unwrap().1
+    }
+}
+
+#[test]
+fn an_option_file_encrypts_when_it_does_for_the_mariadb_client() {
+    let Some(server) = TlsServer::start("signed.pem") else { return };
+    for (options, encrypts) in [
+        ("[client-server]\nssl-ca=ca.pem", true),
+        ("[client-mariadb]\nssl-ca=ca.pem", true),
+        ("ssl-cipher=HIGH", true),
+        ("ssl\nskip-ssl", false),
+        ("skip-ssl\nenable-ssl", true),
+        ("ssl-ca=ca.pem\nssl=0", false),
+        ("skip-ssl\nssl-ca=ca.pem", true),
+        ("ssl\nssl-verify-server-cert\ndisable-ssl-verify-server-cert", true),
+    ] {
+        let client = shell("mariadb --defaults-file=my.cnf --skip-ssl-verify-server-cert -e 'DO 1'");
+        let both = [server.finish(client, options), server.log_in("", options)];
+        assert!(both.iter().all(|login| (login.status == 0) == encrypts), "{options}: {both:?}");
+    }
+    assert_one_sentence(&server.log_in("", "").stderr, "ssl_mode=required");
+}
+
+#[test]
+fn an_option_file_never_weakens_the_url() {
+    let Some(server) = TlsServer::start("signed.pem") else { return };
+    for options in ["ssl-mode=DISABLED", "ssl-mode=PREFERRED", "skip-ssl", "ssl"] {
+        for query in ["ssl_ca=ca.pem", "ssl_mode=required", "ssl-mode=REQUIRED"] {
+            assert_eq!(server.log_in(query, options).stderr, "", "{query}, {options}");
+        }
+        for query in ["ssl_ca=other.pem", "require_ssl=true", "ssl-mode=VERIFY_IDENTITY"] {
+            assert_one_sentence(&server.log_in(query, options).stderr, "UnknownIssuer");
+        }
+    }
+    for (query, options) in [("ssl_ca=ca.pem", "ssl-verify-server-cert"), ("require_ssl=true", "ssl\nssl-ca=ca.pem")] {
+        assert_one_sentence(&server.log_in(query, options).stderr, "not valid for name");
+    }
+    let at_localhost = tool_at("mysql://localhost?ssl_mode=required", &["run", "--defaults-file=my.cnf", "x", "true"]);
+    assert_eq!(server.finish(at_localhost, &format!("socket={}", socket(&server.server))).status, 0);
+}
+
+/// After `max_connect_errors` of them, the server would block the host.
+#[test]
+fn verify_ca_breaks_no_handshake() {
+    let Some(server) = TlsServer::start("signed.pem") else { return };
+    let before = server.failed_handshakes();
+    assert_eq!(server.log_in("ssl_mode=verify_ca&ssl_ca=ca.pem", "").status, 0);
+    assert_eq!(server.failed_handshakes(), before);
+    assert_one_sentence(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", "").stderr, "UnknownIssuer");
+}
+
+#[test]
+fn a_certificate_that_is_not_supported_has_a_remedy() {
+    for (certificate, remedy) in [("version_1.pem", "-extfile"), ("ca.pem", "CA:FALSE")] {
+        let Some(server) = TlsServer::start(certificate) else { return };
+        assert_one_sentence(&server.log_in("ssl_ca=ca.pem", "").stderr, remedy);
+    }
+    let Some(server) = TlsServer::start("self_signed.pem") else { return };
+    assert_eq!(server.log_in("ssl_ca=self_signed.pem", "").stderr, "");
+}

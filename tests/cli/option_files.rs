@@ -1,0 +1,82 @@
+//! Option files mean what they mean to MariaDB's own programs.
+
+use std::fs;
+
+use diesel::connection::SimpleConnection;
+use test_server::Server;
+use testkit::{program::Finished, world::*};
+use url::Url;
+
+use crate::{
+    login::{PASSWORD, account},
+    stage::*,
+};
+
+pub fn port(server: &Server) -> u16 {
+    Url::parse(server.tcp_url()).unwrap().port().unwrap()
+}
+
+/// Runs `line` with `$FILE` as the option for this file. The default socket is that of the test server.
+fn with_file(line: &str, content: &str) -> Finished {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("{content}\n")).unwrap();
+    let mut command = shell(line);
+    command.env("FILE", format!("--defaults-file={}", file.path().display())).env_remove("DATABASE_URL");
+    command.env("MYSQL_UNIX_PORT", socket(server()));
+    finish(command)
+}
+
+#[test]
+fn the_last_value_of_all_client_groups_wins_as_for_my_print_defaults() {
+    for content in [
+        "[client]\nsocket=/none/a\n[client-server]\nsocket=/none/b",
+        "[client-mariadb]\nsocket=/none/a\n[client]\nsocket=/none/b\n[client-mariadb]\nsocket = '/none/c d' # e",
+        "[CLIENT-SERVER] # both\nsocket=/none/a\n; socket=/none/b\n[mysqld]\nsocket=/none/c",
+        "[client]\nsocket=/none/a\n!include /no/such.cnf\nsocket=/none/b",
+    ] {
+        let printed = with_file("my_print_defaults $FILE client client-server client-mariadb", content);
+        let (_, socket) = printed.stdout.trim_end().rsplit_once("--socket=").expect(content);
+        let ours = with_file("named-lock holder $FILE x", content);
+        assert_one_sentence(&ours.stderr, &format!("the server at {socket}: "));
+    }
+}
+
+#[test]
+fn a_file_leads_to_the_same_server_and_account_as_for_the_mariadb_client() {
+    let login = format!("user={}\npassword='{PASSWORD}'", account(""));
+    let own = finish(shell("id -un")).stdout;
+    connect().batch_execute(&format!("CREATE USER IF NOT EXISTS '{}'@localhost", own.trim())).unwrap();
+    for content in [
+        format!("[client]\nsocket={}", socket(server())),
+        format!("[client]\n{login}"),
+        format!("[client-server]\nport={}\n[client]\nhost=127.0.0.1\n{login}", port(server())),
+        // Debian's debian.cnf.
+        "[client]\nhost     = localhost\nuser     = root\n[mysql_upgrade]\nhost     = localhost\nuser     = root"
+            .into(),
+    ] {
+        let name = fresh("same");
+        let query = format!(
+            "SELECT COUNT(*), COUNT(DISTINCT USER) FROM {} WHERE ID IN (CONNECTION_ID(), IS_USED_LOCK('{name}'))",
+            process_list()
+        );
+        let line = format!("named-lock run $FILE {name} mariadb $FILE --skip-ssl -Ne \"{query}\"");
+        let seen = with_file(&line, &content);
+        assert_eq!(seen.stdout, "2\t1\n", "{content}: {}", seen.stderr);
+    }
+}
+
+#[test]
+fn an_inherited_url_that_overrides_the_server_of_the_file_is_reported() {
+    let (url, port) = (server().tcp_url(), port(server()));
+    let inherited = format!("DATABASE_URL={url} named-lock holder $FILE x");
+    let warned = with_file(&inherited, "[client]\nsocket=/none");
+    assert_eq!(warned.stdout, "`x` is free\n");
+    assert_one_sentence(&warned.stderr, &format!("127.0.0.1:{port} from DATABASE_URL, and not /none from"));
+    for (line, options) in [
+        (&inherited, &*format!("host=127.0.0.1\nport={port}")),
+        (&inherited, "user=root"),
+        (&format!("named-lock holder $FILE x --url {url}"), "socket=/none"),
+    ] {
+        assert_eq!(with_file(line, &format!("[client]\n{options}")).stderr, "", "{line}: {options}");
+    }
+}
