@@ -8,4 +8,4 @@ CREATE TABLE IF NOT EXISTS named_lock_fences (
     name VARBINARY(192) NOT NULL PRIMARY KEY,
     token BIGINT UNSIGNED NOT NULL,
     checks BIGINT UNSIGNED NOT NULL DEFAULT 0
-) ENGINE = InnoDB;
+) ENGINE = InnoDB COMMENT = 'diesel-named-lock, with checks';

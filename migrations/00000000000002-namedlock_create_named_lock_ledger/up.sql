@@ -14,5 +14,12 @@ CREATE TABLE IF NOT EXISTS named_lock_ledger (
     host VARCHAR(255) CHARACTER SET utf8mb4 NOT NULL,
     process_id INT UNSIGNED NOT NULL,
     connection_id BIGINT UNSIGNED NOT NULL,
-    PRIMARY KEY (job, job_key)
-) ENGINE = InnoDB;
+    tracked_run BIGINT UNSIGNED NOT NULL DEFAULT 0 COMMENT 'the last of the runs that updated the next four columns',
+    attempt BIGINT UNSIGNED NOT NULL DEFAULT 0 COMMENT 'its number within its period, interval or key',
+    succeeded_at DATETIME(6) NULL COMMENT 'the end of the last successful run',
+    failures BIGINT UNSIGNED NOT NULL DEFAULT 0 COMMENT 'number of failed runs since then',
+    key_lock VARBINARY(192) NULL COMMENT 'the lock of a run that has not ended, unless that is the lock of the job',
+    waived_run BIGINT UNSIGNED NULL COMMENT 'equal to runs if the job was made due',
+    PRIMARY KEY (job, job_key),
+    CONSTRAINT named_lock_key_is_running_elsewhere CHECK (key_lock IS NULL OR LENGTH(job_key) = 0 OR tracked_run = runs)
+) ENGINE = InnoDB COMMENT = 'diesel-named-lock, with tracked_run';

@@ -54,7 +54,6 @@ pub mod migrations {}
 ///
 /// ```sql
 #[doc = include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql")]
-#[doc = include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql")]
 /// ```
 pub mod jobs {}
 

@@ -22,11 +22,11 @@ fn it_prints_the_tables_that_are_asked_for_or_all() {
 
 #[test]
 fn its_sql_upgrades_the_old_format_that_doctor_reports() {
-    for release in RELEASES {
+    for release in ALL_RELEASES {
         let database = database_of(release);
         let is_reported = || stage::finish(stage::tool_at(&database.url, &["doctor"])).stdout.contains("old format");
         let before = stored_rows(&database);
-        assert_eq!(is_reported(), release == FIRST_RELEASE);
+        assert_eq!(is_reported(), RELEASES.contains(&release));
         for _ in 0..2 {
             stage::init(&database, &[]);
             assert!(!is_reported());

@@ -42,7 +42,7 @@ fn run_sql_of(page: &str, conn: &mut DbConnection) {
 
 #[test]
 fn an_upgrade_keeps_every_row_of_each_release() {
-    for release in RELEASES {
+    for release in ALL_RELEASES {
         for upgrade in [upgrade, upgrade_by_copied_folders] {
             let database = database_of(release);
             let before = stored_rows(&database);
@@ -60,7 +60,7 @@ fn an_upgrade_keeps_every_row_of_each_release() {
 
 #[test]
 fn tables_that_were_made_by_hand_are_adopted() {
-    for release in RELEASES {
+    for release in ALL_RELEASES {
         let database = database_of(release);
         database.connect().batch_execute("DROP TABLE __diesel_schema_migrations").unwrap();
         upgrade(&database);
@@ -125,7 +125,7 @@ fn a_failed_copy_of_old_sql_is_not_advised_to_be_undone() {
 
 #[test]
 fn everything_is_reverted_with_or_without_an_upgrade() {
-    for release in RELEASES {
+    for release in ALL_RELEASES {
         for is_upgraded in [false, true] {
             let database = database_of(release);
             if is_upgraded {
@@ -153,7 +153,7 @@ fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_applic
 /// `tests/install/run` also runs the old releases themselves.
 #[test]
 fn an_old_process_finds_nothing_pending_after_the_upgrade() {
-    for release in RELEASES {
+    for release in ALL_RELEASES {
         let database = database_of(release);
         upgrade(&database);
         assert!(!database.connect().has_pending_migration(migrations_of(release)).unwrap());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{
     error::OperatorError,
     report::{Finding, Product, ServerReport, Severity, Topic},
-    sql::facts::{Facts, Variables},
+    sql::facts::{Facts, OutdatedTable, Variables},
 };
 
 /// A section may compute for this long without touching its connection.
@@ -115,14 +115,21 @@ fn unsupported_version(facts: &Facts) -> Vec<Finding> {
 }
 
 fn outdated_tables(facts: &Facts) -> Vec<Finding> {
-    Vec::from_iter(facts.has_outdated_fences.then(|| {
-        finding(
-            Topic::TableFormat,
-            Severity::Warning,
-            "The table `named_lock_fences` has an old format, on which `fence::check` fails.",
-            "Run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`. Both keep all tokens.",
-        )
-    }))
+    // `MIGRATIONS` would not help if an upgrade was recorded without having changed the table.
+    const UPGRADE: &str = "Run `named-lock init --apply`, or the SQL of `named-lock init`, as an account with CREATE, ALTER and SELECT \
+                           on the tables. Both keep all rows.";
+    let describe = |OutdatedTable { name, visible_columns }: &OutdatedTable| {
+        let (meaning, advice) = match (name.as_str(), visible_columns) {
+            (_, 0) => (
+                "has a format that this account may not see",
+                "Grant SELECT on it, or check with the application's account.",
+            ),
+            ("named_lock_fences", _) => ("has an old format, on which `fence::check` fails", UPGRADE),
+            _ => ("has an old format, on which jobs with periods, retries or locks per key fail", UPGRADE),
+        };
+        finding(Topic::TableFormat, Severity::Warning, format!("The table `{name}` {meaning}."), advice)
+    };
+    facts.outdated_tables.iter().map(describe).collect()
 }
 
 fn several_locks(facts: &Facts) -> Vec<Finding> {

@@ -15,7 +15,7 @@ fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
         connection_ids: vec![7; 3],
         servers: Vec::new(),
         by_router: false,
-        has_outdated_fences: false,
+        outdated_tables: Vec::new(),
     }
 }
 

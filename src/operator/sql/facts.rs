@@ -32,8 +32,17 @@ pub(crate) struct Facts {
     pub(crate) servers: Vec<String>,
     /// Whether MySQL Router told the server for which client it opened this session.
     pub(crate) by_router: bool,
-    /// Whether `named_lock_fences` in the current database has the format of the first release.
-    pub(crate) has_outdated_fences: bool,
+    /// The crate's tables in the current database that are not known to have the current format.
+    pub(crate) outdated_tables: Vec<OutdatedTable>,
+}
+
+#[derive(QueryableByName)]
+pub(crate) struct OutdatedTable {
+    #[diesel(sql_type = Text)]
+    pub(crate) name: String,
+    /// It is 0 if this account may not see them. Then the format is unknown.
+    #[diesel(sql_type = BigInt)]
+    pub(crate) visible_columns: i64,
 }
 
 /// A member of a group, as the server that was asked sees it.
@@ -65,7 +74,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
     let connection_ids = connection_ids::<D, C>(conn).await?;
     let servers = servers::<D, C>(conn, &variables).await;
     let by_router = by_router::<D, C>(conn).await;
-    let has_outdated_fences = has_outdated_fences::<D, C>(conn).await;
+    let outdated_tables = outdated_tables::<D, C>(conn).await;
     let version = version.into_string();
     Ok(Facts {
         version,
@@ -77,7 +86,7 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         connection_ids,
         servers,
         by_router,
-        has_outdated_fences,
+        outdated_tables,
     })
 }
 
@@ -179,17 +188,21 @@ async fn by_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     const QUERY: &str = "
         SELECT COUNT(*) AS count FROM performance_schema.session_account_connect_attrs
         WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
-    counts_any::<D, C>(conn, QUERY).await
+    query_rows::<D, C, Count>(conn, QUERY).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
 }
 
-/// Returns `false` as well if there is no such table, or this account may not see it.
-async fn has_outdated_fences<D: Driver<C>, C>(conn: &mut C) -> bool {
-    const QUERY: &str = "
-        SELECT COUNT(IF(COLUMN_NAME = 'token', 1, NULL)) - COUNT(IF(COLUMN_NAME = 'checks', 1, NULL)) AS count
-        FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'named_lock_fences'";
-    counts_any::<D, C>(conn, QUERY).await
-}
-
-async fn counts_any<D: Driver<C>, C>(conn: &mut C, query: &str) -> bool {
-    query_rows::<D, C, Count>(conn, query).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
+/// Leaves out a table that does not exist, or on which this account has no privilege. It decides as the migrations do.
+async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> Vec<OutdatedTable> {
+    let mut outdated = Vec::new();
+    for (table, column) in [("named_lock_fences", "checks"), ("named_lock_ledger", "tracked_run")] {
+        let is_table = format!("TABLE_SCHEMA = DATABASE() AND TABLE_NAME = '{table}'");
+        let count = format!("SELECT COUNT(*) FROM information_schema.COLUMNS WHERE {is_table}");
+        let query = format!(
+            "SELECT '{table}' AS name, ({count}) AS visible_columns FROM information_schema.TABLES
+             WHERE {is_table} AND IF(({count}) > 0, ({count} AND COLUMN_NAME = '{column}') = 0, TABLE_COMMENT NOT LIKE '%with {column}%')
+             LIMIT 1"
+        );
+        outdated.extend(query_rows::<D, C, OutdatedTable>(conn, &query).await.unwrap_or_default());
+    }
+    outdated
 }

@@ -45,6 +45,20 @@ impl Database {
         DbConnection::establish(&self.url).expect("a connection to the test's database")
     }
 
+    /// Connects as a new account that has only these grants, such as `SELECT ON goods`.
+    pub fn connect_with_grants(&self, grants: &[&str]) -> DbConnection {
+        let (account, mut root) = (fresh("user"), self.connect());
+        for host in ["localhost", "%"] {
+            root.batch_execute(&format!("CREATE USER {account}@'{host}'")).expect("CREATE USER");
+            for grant in grants {
+                root.batch_execute(&format!("GRANT {grant} TO {account}@'{host}'")).expect("GRANT");
+            }
+        }
+        let mut url = Url::parse(&self.url).expect("the database's URL");
+        url.set_username(&account).and(url.set_password(None)).expect("a URL with a host");
+        DbConnection::establish(url.as_str()).expect("a connection of a new account")
+    }
+
     pub fn pool_of_one(&self) -> Pool<Manager> {
         Pool::builder().max_size(1).build(ConnectionManager::new(&self.url)).expect("a pool")
     }
