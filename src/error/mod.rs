@@ -248,7 +248,7 @@ pub enum NamedLockError {
     /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have held the lock.
     #[error(
         "connection for a section on named lock `{name}` is broken: the server is gone, or Diesel's transaction manager is in \
-         error; drop the connection and use another one (also after migrations on a pooled connection)"
+         error; drop the connection and use another one"
     )]
     #[non_exhaustive]
     Broken {

@@ -1,43 +1,76 @@
 //! A harness that commits each step.
 
+use std::thread;
+
 use diesel::migration::{Migration, MigrationVersion, Result};
 use diesel_migrations::MigrationHarness;
 
+use super::{sql::applied_versions, versions};
 use crate::driver::{
     blocking::{Blocking, ready},
     cache,
-    status::AnyConnection,
-    transaction::{commit, commit_with_retry},
+    retry::pauses,
+    status::{self, AnyConnection},
+    transaction::{commit, commit_with_retry, roll_back},
 };
 
 /// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record would be lost when the
 /// connection is closed.
-pub(super) struct Committing<'c, C>(pub(super) &'c mut C);
+pub(super) struct Committing<'c, C> {
+    pub(super) conn: &'c mut C,
+    pub(super) is_galera: bool,
+}
 
 impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
     /// On MariaDB, a commit that waits for a backup and is killed is a rollback. Then there is nothing left to commit.
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
-        let Err(first) = ready(commit::<Blocking, C>(self.0)) else { return Ok(()) };
-        cache::clear(self.0);
-        ready(commit_with_retry::<Blocking, C>(self.0)).map_err(|failed| failed.error)?;
-        if self.0.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
+        let Err(first) = ready(commit::<Blocking, C>(self.conn)) else { return Ok(()) };
+        cache::clear(self.conn);
+        ready(commit_with_retry::<Blocking, C>(self.conn)).map_err(|failed| failed.error)?;
+        if self.conn.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
+    }
+
+    /// The lock is not known to other Galera nodes, whose DDL aborts a transaction here. So a step that is safe to repeat is retried there.
+    fn retry_on_galera<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        let mut pauses = pauses();
+        loop {
+            let outcome = step(self);
+            let Some(pause) = pauses.next().filter(|_| outcome.is_err() && self.is_galera) else { return outcome };
+            cache::clear(self.conn);
+            // The abort may have been reported to Diesel's `ROLLBACK`, which Diesel does not retry.
+            if status::depth(self.conn).is_err() && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
+                status::set_no_transaction(self.conn);
+            }
+            thread::sleep(pause);
+        }
+    }
+
+    fn run_and_commit(&mut self, migration: &dyn Migration<C::Backend>) -> Result<MigrationVersion<'static>> {
+        let version = self.conn.run_migration(migration)?;
+        self.commit(&version, true)?;
+        Ok(version)
     }
 }
 
 impl<C: AnyConnection + MigrationHarness<C::Backend>> MigrationHarness<C::Backend> for Committing<'_, C> {
     fn run_migration(&mut self, migration: &dyn Migration<C::Backend>) -> Result<MigrationVersion<'static>> {
-        let version = self.0.run_migration(migration)?;
-        self.commit(&version, true)?;
-        Ok(version)
+        let version = migration.name().version();
+        if !self.is_galera || !versions::is_own(&version) {
+            return self.run_and_commit(migration);
+        }
+        self.retry_on_galera(|harness| {
+            let is_applied = ready(applied_versions::<Blocking, C>(harness.conn))?.contains(&version);
+            if is_applied { Ok(version.as_owned()) } else { harness.run_and_commit(migration) }
+        })
     }
 
     fn revert_migration(&mut self, migration: &dyn Migration<C::Backend>) -> Result<MigrationVersion<'static>> {
-        let version = self.0.revert_migration(migration)?;
+        let version = self.conn.revert_migration(migration)?;
         self.commit(&version, false)?;
         Ok(version)
     }
 
     fn applied_migrations(&mut self) -> Result<Vec<MigrationVersion<'static>>> {
-        self.0.applied_migrations()
+        self.retry_on_galera(|harness| harness.conn.applied_migrations())
     }
 }

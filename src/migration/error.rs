@@ -47,8 +47,8 @@ pub enum MigrationError {
     /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL commits each `CREATE`,
     /// `ALTER` and `DROP` by itself.
     ///
-    /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has marked the connection
-    /// broken, because it may have locked tables, or another current database. Drop it.
+    /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has killed the session,
+    /// whose state is unknown. Use a new connection.
     #[error(
         "migration {name} failed to {step} (version {version}; done before it: {}), and a part of it may be in place: \
          {}; the cause: {source}",
@@ -114,7 +114,8 @@ impl fmt::Display for Step {
 fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
     if versions::is_own(version) || cause.to_string().contains("named_lock_") {
         "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \
-         the cause (such as a long transaction, or a copy of its old SQL) and try again"
+         the cause (such as a long transaction, a copy of its old SQL, or an upgrade without `GRANT CREATE, ALTER, SELECT` on \
+         these tables) and try again"
     } else {
         "compare the schema with its SQL, undo or finish that part by hand, then try again"
     }

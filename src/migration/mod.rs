@@ -48,22 +48,14 @@
 //!
 //! # What a migration leaves in its session
 //!
-//! A session keeps what a migration has set in it: `SET autocommit = 0`, `foreign_key_checks`, `sql_mode`, `time_zone`. After a migration
-//! that failed half-way, it may also have another default database (`USE`) or locked tables (`LOCK TABLES`). The next user of that connection
-//! would get all that. So [`MigrationExt`] marks the connection broken:
+//! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled connection would get that.
+//! So after a success, [`MigrationExt`] unlocks tables, and restores the session's system variables and current database. The connection stays
+//! usable. As with Diesel alone, user variables, temporary tables, roles and named locks stay, so a migration must clean those up itself.
 //!
-//! | connection | nothing to run, or only [`MIGRATIONS`] | ran, or was reverted | failed, or panicked |
-//! |---|---|---|---|
-//! | of an r2d2 pool | kept | **the pool closes it** at check-in | **the pool closes it** at check-in |
-//! | plain | usable | usable, **with what the migration has left in it** | Diesel refuses transactions on it: drop it |
+//! If a migration fails or panics, the session is killed: a pool replaces the connection, and you must replace a plain one. The lock of any
+//! section around the call is then lost. The same happens, with a warning in the log, if a setting can't be restored.
 //!
-//! Until then, transactions and sections on a marked connection are refused
-//! ([`Broken`](crate::NamedLockError::Broken)). Further migrations do run on it, unless one has failed. So let migrations be the last use
-//! of a checkout. A `&mut MysqlConnection`
-//! counts as a plain connection, even if you got it by `&mut *pooled`, or from a pool other than r2d2. An `AsyncConnectionWrapper` counts as a
-//! pooled one.
-//!
-//! The functions of this module mark nothing, because they get a harness and not its connection.
+//! The functions of this module restore nothing, because they get a harness and not its connection.
 //!
 //! # Two sets of migrations
 //!
@@ -188,7 +180,7 @@ pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// Each method waits for the lock for at most `timeout`. The time that a migration may run is not limited. While it holds the lock, the
 /// method finds out what there is to do. Each migration is committed when it is done, also in a session without autocommit.
 ///
-/// **The connection is marked broken** after a migration failed. A pooled connection is also marked after one of your migrations ran or was reverted.
+/// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
 pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + MigrationHarness<DB> + 'static {
     /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was faster.

@@ -4,8 +4,10 @@ mod failures;
 mod locks;
 #[cfg(feature = "async")]
 mod nonblocking;
+mod own_tables;
 mod process;
 mod race;
+mod restored;
 mod revert;
 mod sessions;
 mod sets;

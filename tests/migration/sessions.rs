@@ -123,7 +123,7 @@ fn the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it(
 const LEAVES_AUTOCOMMIT_OFF: &str = "SET autocommit = 0; CREATE TABLE t (id INT)";
 
 #[test]
-fn the_pool_closes_a_connection_on_which_migrations_ran_or_were_reverted() {
+fn the_pool_keeps_a_connection_on_which_migrations_ran_or_were_reverted() {
     let database = database();
     let pool = database.pool_of_one();
     let migrations = migrations(&[("1_one", LEAVES_AUTOCOMMIT_OFF, "SET autocommit = 0; DROP TABLE t")]);
@@ -136,10 +136,9 @@ fn the_pool_closes_a_connection_on_which_migrations_ran_or_were_reverted() {
     let third = id(&mut pool.get().unwrap());
     pool.get().unwrap().revert_last_migration_locked(source(&migrations), SOON).unwrap();
     let fourth = id(&mut pool.get().unwrap());
-    assert!(first != second && second != third && third != fourth, "{first}, {second}, {third}, {fourth}");
+    assert_eq!([second, third, fourth], [first; 3]);
 }
 
-/// Although its connection is marked, and Diesel can't tell whether a transaction is open.
 #[test]
 fn the_section_around_migrations_is_ok() {
     let (database, migrations, name) = (database(), three_tables(), fresh("around"));
@@ -149,7 +148,7 @@ fn the_section_around_migrations_is_ok() {
     let ran = conn.with_named_lock(&name, SOON, |conn| conn.run_pending_migrations_locked(source(&migrations), SOON));
     assert_eq!(texts(ran.unwrap()).len(), 3);
     drop(conn);
-    assert_ne!(id(&mut pool.get().unwrap()), before);
+    assert_eq!(id(&mut pool.get().unwrap()), before);
 }
 
 #[test]
@@ -281,7 +280,9 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
 
 #[test]
 fn migrations_run_however_often_a_statement_of_this_crate_is_struck() {
-    for (statement, times) in ["DATABASE()", "COMMIT AND NO CHAIN"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t))) {
+    for (statement, times) in
+        ["DATABASE()", "COMMIT AND NO CHAIN", "SHOW SESSION", "UNLOCK"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t)))
+    {
         let (database, migrations) = (database(), three_tables());
         let proxy = Striking::to(&database.tcp_url());
         let mut conn = DbConnection::establish(proxy.url()).unwrap();

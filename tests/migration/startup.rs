@@ -31,13 +31,13 @@ fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
 }
 
 #[test]
-fn one_pooled_connection_runs_both_sets_in_any_order_and_is_then_closed() {
+fn one_pooled_connection_runs_both_sets_in_any_order() {
     for is_crate_first in [true, false] {
         let database = database_of(FIRST_RELEASE);
         let pool = database.pool_of_one();
         let before = id(&mut pool.get().unwrap());
         run_both(&mut pool.get().unwrap(), is_crate_first);
-        assert_ne!(id(&mut pool.get().unwrap()), before);
+        assert_eq!(id(&mut pool.get().unwrap()), before);
     }
 }
 
@@ -79,7 +79,7 @@ fn no_migration_follows_a_failed_one_on_its_connection() {
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
     let refused = conn.run_pending_migrations_locked(MIGRATIONS, SOON);
-    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
+    assert!(matches!(refused, Err(MigrationError::Unplanned { .. })), "{refused:?}");
 }
 
 #[test]

@@ -254,7 +254,7 @@ fn restore_timeouts<C: AnyConnection>(conn: &mut C, hold: &mut Hold) {
 }
 
 /// Kills the session without the application's hooks, because they must not panic again.
-fn kill_silently<C: AnyConnection>(conn: &mut C) {
+pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
         status::silence(conn);
         ready(kill_own::<Blocking, C>(conn));

@@ -1,0 +1,32 @@
+//! The queries around locked migrations.
+
+pub(super) mod settings;
+
+use diesel::{
+    dsl::sql,
+    migration::MigrationVersion,
+    result::QueryResult,
+    sql_types::{Binary, Nullable},
+};
+
+use crate::driver::{
+    Driver,
+    retry::{Failed, RetryOn, retry},
+};
+
+/// The name of the current database, if there is one.
+///
+/// As bytes, which are UTF-8: a text, the server converts to the session's character set, and if that lacks a character,
+/// to `?`. With a limit, for `sql_select_limit` may be 0.
+pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<String>, Failed> {
+    let question = || sql::<Nullable<Binary>>("SELECT CAST(DATABASE() AS BINARY) LIMIT 1");
+    let names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, question()).await)?;
+    Ok(names.into_iter().flatten().next().map(|name| String::from_utf8_lossy(&name).into_owned()))
+}
+
+/// Returns the versions that Diesel has recorded. Unlike Diesel's harness, it creates no table, so it needs no lock.
+pub(crate) async fn applied_versions<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<MigrationVersion<'static>>> {
+    let versions: Vec<Vec<u8>> =
+        D::rows(conn, sql::<Binary>("SELECT CAST(version AS BINARY) FROM __diesel_schema_migrations")).await?;
+    Ok(versions.iter().map(|version| String::from_utf8_lossy(version).into_owned().into()).collect())
+}

@@ -1,0 +1,99 @@
+//! Restores what migrations have changed in their session, so that it does not reach the next user of the connection.
+
+use std::collections::BTreeMap;
+
+use diesel::{
+    dsl::sql,
+    result::{Error, QueryResult},
+    sql_types::{Binary, Nullable},
+};
+
+use super::current_database;
+use crate::driver::{
+    Driver,
+    retry::{Failed, RetryOn, batch_with_retry, retry},
+};
+
+/// These follow from ordinary statements. Setting them would be wrong, or need a privilege.
+const NOT_SETTINGS: [&str; 8] = [
+    "character_set_database",
+    "collation_database",
+    "identity",
+    "insert_id",
+    "last_insert_id",
+    "rand_seed1",
+    "rand_seed2",
+    "statement_id",
+];
+
+/// The server's errors for a variable that is global or read-only. `SHOW SESSION VARIABLES` lists those, too.
+const NOT_SETTABLE: [i32; 3] = [1229, 1238, 1621];
+
+/// The current database and the system variables of a session.
+pub(crate) struct Settings {
+    database: Option<String>,
+    /// They are restored in alphabetical order, in which a character set precedes the collation that it resets.
+    variables: BTreeMap<String, String>,
+}
+
+impl Settings {
+    pub(crate) async fn read<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Self> {
+        let database = current_database::<D, C>(conn).await.map_err(|failed| failed.error)?;
+        let query = || sql::<(Binary, Nullable<Binary>)>("SHOW SESSION VARIABLES");
+        let rows: Vec<(_, Option<_>)> =
+            retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query()).await).map_err(|failed| failed.error)?;
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        let variables = rows.into_iter().map(|(name, value)| (text(name), text(value.unwrap_or_default()))).collect();
+        Ok(Self { database, variables })
+    }
+
+    pub(crate) fn is_galera(&self) -> bool {
+        self.variables.get("wsrep_on").is_some_and(|value| value == "ON")
+    }
+
+    /// Unlocks tables, and sets back what differs from these settings.
+    pub(crate) async fn restore<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
+        batch_with_retry::<D, C>(conn, "UNLOCK TABLES").await?;
+        // This one comes first, because it also limits the list of variables.
+        if let Some((name, value)) = self.variables.get_key_value("sql_select_limit") {
+            set::<D, C>(conn, name, value).await?;
+        }
+        let now = Self::read::<D, C>(conn).await?;
+        for (name, value) in &self.variables {
+            if now.variables.get(name) != Some(value) && !NOT_SETTINGS.contains(&name.as_str()) {
+                set::<D, C>(conn, name, value).await?;
+            }
+        }
+        match &self.database {
+            Some(name) if self.database != now.database => {
+                batch_with_retry::<D, C>(conn, &format!("USE `{}`", name.replace('`', "``"))).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn set<D: Driver<C>, C>(conn: &mut C, name: &str, shown: &str) -> QueryResult<()> {
+    let value = match (name, shown) {
+        // A time would stop the session's clock.
+        ("timestamp", _) | (_, "DEFAULT") => "DEFAULT".into(),
+        // The servers show NULL as an empty text.
+        (
+            "character_set_results"
+            | "default_tmp_storage_engine"
+            | "enforce_storage_engine"
+            | "innodb_tmpdir"
+            | "innodb_ft_user_stopword_table",
+            "",
+        ) => "NULL".into(),
+        _ if shown.parse::<f64>().is_ok() => shown.into(),
+        _ => format!("'{}'", shown.replace('\'', "''")),
+    };
+    let statement = format!("SET SESSION {name} = {value}");
+    match retry!(D, conn, RetryOn::UnknownError, D::batch(conn, &statement).await) {
+        Err(Failed { number, error }) if !number.is_some_and(|number| NOT_SETTABLE.contains(&number)) => {
+            Err(Error::QueryBuilderError(format!("`{statement}` failed: {error}").into()))
+        }
+        _ => Ok(()),
+    }
+}

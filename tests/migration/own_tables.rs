@@ -1,0 +1,110 @@
+//! The crate's own migrations, with few privileges and on restrictive servers.
+
+use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
+use diesel_migrations::MigrationHarness;
+use diesel_named_lock::{
+    migration::{MIGRATIONS, MigrationExt},
+    operator::{Topic, server_report},
+};
+use testkit::{backend::DbConnection, formats::*, world::*};
+
+use crate::stage::*;
+
+#[derive(QueryableByName)]
+struct Table {
+    #[diesel(sql_type = Text, column_name = "Create Table")]
+    definition: String,
+}
+
+/// Returns the columns and constraints of both tables, without comments and table options.
+fn definitions(conn: &mut DbConnection) -> [String; 2] {
+    ["fences", "ledger"].map(|table| {
+        let table: Table = sql_query(format!("SHOW CREATE TABLE named_lock_{table}")).get_result(conn).unwrap();
+        table
+            .definition
+            .lines()
+            .filter(|line| line.starts_with(' '))
+            .filter_map(|line| line.split(" COMMENT").next())
+            .collect()
+    })
+}
+
+#[track_caller]
+fn assert_current(database: &Database) {
+    assert_eq!(definitions(&mut database.connect()), definitions(&mut database_of("54a3d8e").connect()));
+}
+
+fn migrator(database: &Database, privileges: &str) -> DbConnection {
+    let [fences, ledger] = ["fences", "ledger"].map(|table| format!("{privileges} ON named_lock_{table}"));
+    database.connect_with_grants(&["CREATE, SELECT, INSERT ON __diesel_schema_migrations", &fences, &ledger])
+}
+
+#[test]
+fn a_new_database_needs_only_the_privilege_to_create() {
+    for privileges in ["CREATE", "CREATE, SELECT"] {
+        let database = database();
+        migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        assert_current(&database);
+    }
+}
+
+#[test]
+fn a_server_that_copies_no_table_by_default_creates_and_upgrades() {
+    for database in [database(), database_of(FIRST_RELEASE)] {
+        let mut conn = database.connect();
+        conn.batch_execute("SET @unused = 0 /*M! , alter_algorithm = INPLACE */").unwrap();
+        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        assert_current(&database);
+    }
+}
+
+#[test]
+fn an_upgrade_without_a_privilege_fails_and_names_it() {
+    for database in RELEASES.map(database_of) {
+        for (privileges, missing) in [("CREATE, ALTER", "SELECT"), ("CREATE, SELECT", "ALTER")] {
+            let error = migrator(&database, privileges).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap_err();
+            assert!(error.to_string().contains(&format!("{missing} command denied")), "{error}");
+        }
+        migrator(&database, "CREATE, ALTER, SELECT").run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        assert_current(&database);
+    }
+}
+
+#[test]
+fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
+    let database = database_of(FIRST_RELEASE);
+    let mut migrator = migrator(&database, "CREATE, ALTER");
+    migrator.run_pending_migrations(migrations_of("54a3d8e")).unwrap();
+    for (conn, advice) in [(&mut database.connect(), "named-lock init --apply"), (&mut migrator, "SELECT")] {
+        let report = server_report(conn).unwrap();
+        let found =
+            report.findings.iter().filter(|found| found.topic == Topic::TableFormat && found.advice.contains(advice));
+        assert_eq!(found.count(), 2, "{report}");
+    }
+}
+
+mod galera {
+    use std::sync::Barrier;
+
+    use testkit::clusters::{connect_to, galera::Cluster, side_by_side};
+
+    use super::*;
+
+    #[test]
+    fn two_nodes_create_the_tables_at_the_same_time() {
+        if is_mysql() {
+            return;
+        }
+        let (cluster, barrier) = (Cluster::start(), Barrier::new(2));
+        let current = definitions(&mut database_of("54a3d8e").connect());
+        for round in 0..20 {
+            side_by_side::<2, _>(|node| {
+                let mut conn = connect_to(&cluster.nodes[node]);
+                conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS new_{round}; USE new_{round}")).unwrap();
+                barrier.wait();
+                conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+                assert_eq!(definitions(&mut conn), current);
+            });
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! After migrations, the connection is usable, and the pool's next user gets none of their settings.
+
+use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
+use diesel_named_lock::{
+    NamedLockExt,
+    migration::{MigrationError, MigrationExt},
+};
+use testkit::{backend::DbConnection, clusters::start, ignoring::*, striking::Striking, world::*};
+
+use crate::stage::*;
+
+const CHANGES: &str = "
+    SET NAMES latin1; SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE;
+    SET foreign_key_checks = 0, unique_checks = 0, autocommit = 0, sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES', time_zone = '+05:00',
+        lock_wait_timeout = 7, wait_timeout = 77, long_query_time = 1.5, timestamp = 1000, sql_select_limit = 3,
+        optimizer_switch = 'index_merge=off'";
+
+fn settings(conn: &mut DbConnection) -> String {
+    let isolation = if is_mysql() { "transaction_isolation" } else { "tx_isolation" };
+    let query = format!(
+        "SELECT CONCAT_WS('|', CONNECTION_ID(), DATABASE(), @@character_set_client, @@character_set_results, @@collation_connection,
+             @@{isolation}, @@foreign_key_checks, @@unique_checks, @@autocommit, @@sql_mode, @@time_zone, @@lock_wait_timeout,
+             @@wait_timeout, @@long_query_time, YEAR(NOW()) > 2000, @@sql_select_limit, @@optimizer_switch)"
+    );
+    sql::<Text>(&query).get_result(conn).unwrap()
+}
+
+#[test]
+fn one_checkout_migrates_and_then_seeds_in_a_transaction() {
+    let database = database();
+    let mut conn = database.pool_of_one().get().unwrap();
+    conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    conn.with_named_lock_transaction(fresh("seed"), SOON, |conn| conn.batch_execute("INSERT INTO one VALUES (1)"))
+        .unwrap();
+    assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(1));
+}
+
+/// A plain connection is what `MultiConnection` and deadpool-diesel hand out.
+#[test]
+fn the_settings_of_the_application_are_back_after_each_method() {
+    for own_settings in
+        ["DO 0", "SET character_set_results = NULL, sql_mode = '', time_zone = '-03:00', autocommit = 0"]
+    {
+        let (database, migrations) = (database(), migrations(&[("1_changes", CHANGES, CHANGES)]));
+        let mut conn = database.connect();
+        conn.batch_execute(own_settings).unwrap();
+        let before = settings(&mut conn);
+        conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+        assert_eq!(settings(&mut conn), before);
+        conn.redo_last_migration_locked(source(&migrations), SOON).unwrap();
+        assert_eq!(settings(&mut conn), before);
+        conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap();
+        assert_eq!(settings(&mut conn), before);
+    }
+}
+
+#[test]
+fn locked_tables_are_unlocked_and_the_database_is_selected_again() {
+    let (database, other) = (database(), database());
+    other.connect().run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
+    let up = format!("USE {}; LOCK TABLES one WRITE, __diesel_schema_migrations WRITE", other.name);
+    let mut conn = database.connect();
+    let before = settings(&mut conn);
+    conn.run_pending_migrations_locked(source(&migrations(&[("4_locks", &up, "")])), SOON).unwrap();
+    other.connect().batch_execute("SET lock_wait_timeout = 1; INSERT INTO one VALUES (1)").unwrap();
+    assert_eq!(settings(&mut conn), before);
+}
+
+#[test]
+fn variables_that_change_by_themselves_are_no_failure_on_another_server_with_a_binary_log() {
+    let server =
+        start(&["--log-bin=log", "--server-id=1", "--loose-gtid-mode=ON", "--loose-enforce-gtid-consistency=ON"]);
+    let account = "CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost";
+    DbConnection::establish(server.url()).unwrap().batch_execute(account).unwrap();
+    let mut conn = DbConnection::establish(&server.url().replacen("root", "app", 1)).unwrap();
+    let up = "ALTER DATABASE CHARACTER SET ascii; CREATE TABLE t (id SERIAL); INSERT INTO t VALUES (NULL); DO RAND()";
+    conn.run_pending_migrations_locked(source(&migrations(&[("1_writes", up, "")])), SOON).unwrap();
+    conn.transaction(|conn| conn.batch_execute("DELETE FROM t")).unwrap();
+}
+
+#[test]
+fn a_pool_that_ignores_the_mark_is_healthy_after_a_success_a_failure_and_a_failed_restore() {
+    for (last_statement, interrupts) in [("DO 0", 0), ("NONSENSE", 0), ("DO 0", u32::MAX)] {
+        let database = database();
+        let proxy = Striking::to(&database.tcp_url());
+        let pool = ignoring_pool(proxy.url());
+        proxy.strike(interrupts, "SET SESSION foreign_key_checks");
+        let migrations = migrations(&[("1_one", &format!("SET foreign_key_checks = 0; {last_statement}"), "")]);
+        match pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON) {
+            Err(MigrationError::Failed { .. }) => assert_eq!(last_statement, "NONSENSE"),
+            ran => assert_eq!(texts(ran.unwrap()), ["1"]),
+        }
+        assert_healthy(&pool);
+        assert_eq!(proxy.struck() > 0, interrupts > 0);
+        assert_eq!(number(&mut *pool.get().unwrap(), "SELECT @@foreign_key_checks AS number"), Some(1));
+    }
+}
