@@ -27,10 +27,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 fn job() -> Result<SingletonJob, JobError> {
     Ok(SingletonJob::new("example:nightly-report")?
+        .per_database()
         .once_per(24 * HOUR)
         .offset(2 * HOUR)
         .retry_backoff(15 * MINUTE, 2 * HOUR)
         .max_attempts(5)
+        .fail_if_given_up()
         .idle_limit(MINUTE))
 }
 
@@ -58,12 +60,12 @@ fn play_day(day: u32, operator: &mut MysqlConnection) -> Result<u32> {
     let (mut hosts, mut reports) = ([connect()?, connect()?, connect()?], 0);
     for minute in (downtime..24 * 60).step_by(10) {
         for turn in 0..3 {
-            // The clocks of the hosts differ: the first one fires two seconds early.
-            let now = start + minute * MINUTE + Duration::from_secs(2) * turn - Duration::from_secs(2);
+            // The clocks of the hosts differ: the first one fires a little early, and waits for the day to begin.
+            let now = start + minute * MINUTE + Duration::from_secs(2) * turn - Duration::from_millis(250);
             let host = (day + minute + turn) as usize % 3;
-            hosts[host].batch_execute(&format!("SET timestamp = {}", now.duration_since(UNIX_EPOCH)?.as_secs()))?;
+            hosts[host].batch_execute(&format!("SET timestamp = {}", now.duration_since(UNIX_EPOCH)?.as_secs_f64()))?;
             let written = tick(&mut hosts[host], |run| {
-                print!("{}  host {}, attempt {}: ", utc(now), host + 1, run.attempt);
+                print!("{}  host {}, attempt {}: ", utc(now.max(start)), host + 1, run.attempt);
                 write_report(day, run.attempt, operator)
             });
             match written {
@@ -86,7 +88,8 @@ fn write_report(day: u32, attempt: u64, operator: &mut MysqlConnection) -> Resul
             let session = job()?.status(operator)?.context("no run in the ledger")?.connection_id;
             operator.batch_execute(&format!("KILL {session}"))?;
             // The simulated day would be over before a busy server has ended the session.
-            operator.with_named_lock(job()?.name(), MINUTE, |_| QueryResult::Ok(()))?;
+            let lock = job()?.lock_name_on(operator)?;
+            operator.with_named_lock(lock, MINUTE, |_| QueryResult::Ok(()))?;
             bail!("killed")
         }
         _ => println!("done"),

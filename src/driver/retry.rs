@@ -164,6 +164,14 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
+    /// Whether the statement may succeed later, or on another connection.
+    #[cfg(feature = "job")]
+    pub(crate) fn is_transient(&self) -> bool {
+        const LOCK_WAIT_TIMEOUT: i32 = 1205;
+        RetryOn::Rollback.includes(self.number)
+            || self.number.is_some_and(|number| number == LOCK_WAIT_TIMEOUT || READ_ONLY.contains(&number))
+    }
+
     /// Denied access counts, because a server does not tell whether a table exists to an account without any privilege on it.
     pub(crate) fn is_no_table(&self) -> bool {
         matches!(self.number, Some(NO_DATABASE | TABLE_ACCESS_DENIED | NO_SUCH_TABLE))

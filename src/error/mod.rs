@@ -8,7 +8,7 @@ use std::{convert::Infallible, error::Error, time::Duration};
 
 use self::{
     permits::InvalidPermits,
-    text::{already_held, behind, held_by, left_open, spent, stray},
+    text::{already_held, behind, held_by, idle_job, left_open, spent, stray},
 };
 use crate::{
     name::{InvalidName, LockName},
@@ -205,7 +205,8 @@ pub enum NamedLockError {
     ///   that, not even a `KILL`. The session holds the lock until its connection is dropped, which a pool does at once.
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the section ran, but perhaps not alone; \
-         check what it wrote before you run it again"
+         check what it wrote before you run it again{}",
+        idle_job(*.idle_limit)
     )]
     #[non_exhaustive]
     Lost {
@@ -216,6 +217,8 @@ pub enum NamedLockError {
         /// The error of the release or of the roll-back. `None` if the server answered that the lock was not held, for example
         /// because the closure released it by hand.
         source: Option<Diesel>,
+        /// The idle limit of a job that was not kept alive, if its closure may have reached it. `None` outside jobs.
+        idle_limit: Option<Duration>,
     },
 
     /// The closure replaced the connection that held the lock by another one. If the replaced session still held the lock, it was

@@ -48,6 +48,12 @@ pub(crate) fn already_held(name: &LockName, connection_id: Option<ConnectionId>)
     }
 }
 
+pub(crate) fn idle_job(idle_limit: Option<Duration>) -> String {
+    idle_limit.map_or_else(String::new, |limit| {
+        format!("; if the job may leave its connection unused for its idle limit of {limit:?}, use `run_kept_alive`")
+    })
+}
+
 pub(crate) fn stray(expected: ConnectionId, ended: bool, failed: bool) -> String {
     match (ended, failed) {
         (true, _) => format!("connection {expected} was killed"),

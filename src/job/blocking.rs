@@ -12,28 +12,30 @@ use super::{
     error::{JobError, LedgerError},
     ledger,
     outcome::{JobOutcome, JobRun, JobStatus, LedgerEntry},
-    protocol::{Skip, Started, UNRECORDED, text_of_panic},
+    protocol::{Skip, UNRECORDED, text_of_panic},
     singleton::SingletonJob,
+    start::Started,
     status,
 };
 use crate::{
     driver::{
+        access::Within,
         blocking::{Blocking, ready},
         status::AnyConnection,
     },
     lock::{
         blocking::{
             keep_alive::keep_alive_while,
-            section::{self, HeldLock},
+            section::{self, Connection, HeldLock},
         },
         watch::Watch,
     },
-    name::names::Names,
+    name::{LockName, names::Names},
     section::acquire::Request,
 };
 
 impl SingletonJob {
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait, unless [told to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told to](Self::wait_for_lock).
     ///
     /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of `work` is recorded as
     /// text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is returned unchanged. A panic is recorded, and then
@@ -46,9 +48,9 @@ impl SingletonJob {
     /// "no": the last run has ended, and the ledger is read as it is committed now. So asking often is cheap.
     ///
     /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two. A lock per key
-    /// adds five to a run.
+    /// adds five to a run, and a lock per database two.
     ///
-    /// A statement of the ledger that `KILL QUERY` strikes is repeated, up to 20 times. No statement does harm if it is executed twice.
+    /// A statement of the ledger that `KILL QUERY` interrupts is retried, up to 20 times. No statement does harm if it is executed twice.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -94,20 +96,41 @@ impl SingletonJob {
         E: From<JobError> + Display,
         F: FnOnce(&mut C, JobRun) -> Result<T, E>,
     {
-        let autocommits = match ready(self.precheck::<Blocking, C>(conn)) {
-            Ok(autocommits) => autocommits,
-            Err(skip) => return skip.outcome(),
-        };
-        let mut held_lock = match acquire(self, conn, self.run_lock()?) {
-            Ok(held_lock) => held_lock,
-            Err(skip) => return skip.outcome(),
-        };
-        // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
-        held_lock.hold().roll_back_raw(self.has_ledger());
-        let ran = self.run_locked(&mut held_lock, autocommits, work);
-        held_lock.hold().roll_back_raw(self.has_ledger() && ran.is_err());
-        let section = held_lock.finish(ran).1;
-        self.released(section.value, section.error)
+        self.run_on(conn, work)
+    }
+
+    /// Runs the job like [`run`](Self::run), on a connection inside a value of your own, such as a `MultiConnection`. `work` gets that value.
+    ///
+    /// [`NamedLock::run_within`](crate::NamedLock::run_within) says what `to_connection` must do.
+    ///
+    /// ```no_run
+    /// # use diesel::{MysqlConnection, prelude::*};
+    /// # use diesel_named_lock::job::{JobOutcome, SingletonJob};
+    /// struct Shop {
+    ///     conn: MysqlConnection,
+    /// }
+    ///
+    /// fn clean_up(shop: &mut Shop) -> QueryResult<usize> {
+    ///     diesel::sql_query("DELETE FROM old_carts").execute(&mut shop.conn)
+    /// }
+    ///
+    /// fn tick(job: &SingletonJob, shop: &mut Shop) -> QueryResult<JobOutcome<usize>> {
+    ///     job.run_within(shop, |shop| &mut shop.conn, clean_up)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_within<O, C, T, E, G, F>(&self, outer: &mut O, to_connection: G, work: F) -> Result<JobOutcome<T>, E>
+    where
+        O: ?Sized,
+        C: AnyConnection,
+        E: From<JobError> + Display,
+        G: FnMut(&mut O) -> &mut C,
+        F: FnOnce(&mut O) -> Result<T, E>,
+    {
+        self.run_on(Within { outer, to_connection }, |outer, _| work(outer))
     }
 
     /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take any time.
@@ -127,7 +150,7 @@ impl SingletonJob {
         E: From<JobError> + Display,
         F: FnOnce(&Watch, JobRun) -> Result<T, E>,
     {
-        self.run_with(conn, |conn, run| {
+        Self { is_kept_alive: true, ..self.clone() }.run_with(conn, |conn, run| {
             let (watch, interval) = ready(self.watch::<Blocking, C>(conn))?;
             keep_alive_while(conn, interval, watch, |watch| work(watch, run))
         })
@@ -135,7 +158,8 @@ impl SingletonJob {
 
     /// Returns the job's last run, from the ledger. `None` if it never ran.
     ///
-    /// If the job has a [key](Self::once_for), that is the last run for this key. The other options don't matter.
+    /// If the job has a [key](Self::once_for), that is the last run for this key. Otherwise it is the last run for a period, if this job
+    /// has periods or its name has run with them, and else the last run for any key.
     ///
     /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
     /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
@@ -163,10 +187,33 @@ impl SingletonJob {
         ready(self.last_run::<Blocking, C>(conn))
     }
 
-    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. Its status stays as it is.
+    /// Returns the job's keys that are [given up](JobStatus::given_up), in the order of their bytes.
     ///
-    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of older releases ignore the change.
-    /// Like a run, this commits what raw SQL has left uncommitted.
+    /// The server reads all keys of the job for this. Otherwise it behaves like [`status`](Self::status).
+    /// [The guide](crate::docs::jobs#monitoring) has an example.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`status`](Self::status).
+    pub fn given_up_keys<C: AnyConnection>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
+        ready(self.find_given_up_keys::<Blocking, C>(conn))
+    }
+
+    /// Returns the name of the lock that a run on this connection holds, which a fencing token needs. Without
+    /// [`per_database`](Self::per_database), that is [`lock_name`](Self::lock_name), and no I/O takes place.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JobError::NoLedger`] if the connection has no database, or [`Broken`](crate::NamedLockError::Broken).
+    pub fn lock_name_on<C: AnyConnection>(&self, conn: &mut C) -> Result<LockName, JobError> {
+        ready(self.on::<Blocking, C>(conn)).map(|job| job.lock_name())
+    }
+
+    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. It is no longer given up. The rest of its
+    /// status stays as it is.
+    ///
+    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of 0.1 ignore the change.
+    /// Needs the `UPDATE` privilege. Like a run, this commits what raw SQL has left uncommitted.
     ///
     /// # Errors
     ///
@@ -189,19 +236,34 @@ impl SingletonJob {
         ready(self.remove_keys::<Blocking, C>(conn, age))
     }
 
-    fn run_locked<C, T, E, F>(
+    fn run_on<P: Connection, T, E: From<JobError> + Display>(
         &self,
-        held_lock: &mut HeldLock<&mut C>,
+        mut conn: P,
+        work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
+    ) -> Result<JobOutcome<T>, E> {
+        let (job, autocommits) = match ready(self.prepare::<Blocking, _>(conn.connection())) {
+            Ok(prepared) => prepared,
+            Err(skip) => return skip.outcome(),
+        };
+        let mut held_lock = match acquire(&job, conn, job.run_lock()?) {
+            Ok(held_lock) => held_lock,
+            Err(skip) => return skip.outcome(),
+        };
+        // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
+        held_lock.hold().roll_back_raw(job.has_ledger());
+        let ran = job.run_locked(&mut held_lock, autocommits, work);
+        held_lock.hold().roll_back_raw(job.has_ledger() && ran.is_err());
+        job.released(held_lock.finish(ran).1)
+    }
+
+    fn run_locked<P: Connection, T, E: From<JobError> + Display>(
+        &self,
+        held_lock: &mut HeldLock<P>,
         autocommits: bool,
-        work: F,
-    ) -> Result<JobOutcome<T>, E>
-    where
-        C: AnyConnection,
-        E: From<JobError> + Display,
-        F: FnOnce(&mut C, JobRun) -> Result<T, E>,
-    {
+        work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
+    ) -> Result<JobOutcome<T>, E> {
         if !self.has_ledger() {
-            return work(held_lock.conn(), UNRECORDED).map(JobOutcome::Ran);
+            return work(held_lock.outer(), UNRECORDED).map(JobOutcome::Ran);
         }
         let started = match start(self, held_lock.conn(), autocommits) {
             Ok(started) => started,
@@ -209,25 +271,23 @@ impl SingletonJob {
         };
         let run = || held_lock.inside().run(|conn| work(conn, started.run.clone()));
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(section) => {
-                ready(self.end::<Blocking, C, T, E>(held_lock.conn(), &started, section.value, section.error))
-            }
+            Ok(section) => ready(self.end::<Blocking, _, T, E>(held_lock.conn(), &started, section)),
             Err(panic) => {
-                ready(self.fail::<Blocking, C>(held_lock.conn(), &started, text_of_panic(&*panic)));
+                ready(self.fail::<Blocking, _>(held_lock.conn(), &started, text_of_panic(&*panic)));
                 resume_unwind(panic);
             }
         }
     }
 }
 
-fn acquire<'c, C: AnyConnection>(
+fn acquire<P: Connection>(
     job: &SingletonJob,
-    conn: &'c mut C,
+    conn: P,
     (names, request): (Names, Request),
-) -> Result<HeldLock<&'c mut C>, Skip> {
-    section::begin(conn, names, request).map_err(|(conn, error)| {
-        let error = section::with_holder(error, conn);
-        ready(job.not_acquired::<Blocking, C>(conn, error))
+) -> Result<HeldLock<P>, Skip> {
+    section::begin(conn, names, request).map_err(|(mut conn, error)| {
+        let error = section::with_holder(error, conn.connection());
+        ready(job.not_acquired::<Blocking, _>(conn.connection(), error))
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{due::Policy, error::JobError, singleton::SingletonJob};
+use super::{due::Policy, error::JobError, period::PERIOD_KEY, singleton::SingletonJob};
 
 impl SingletonJob {
     /// Checks the options without any I/O, as each run does first. Call it to find a mistake when the program starts.
@@ -41,6 +41,9 @@ impl SingletonJob {
         }
         if let Some(key) = self.key.as_ref().filter(|key| !(1..=Self::MAX_KEY_BYTES).contains(&key.len())) {
             return Err(JobError::InvalidKey { job: job(), key: key.clone() });
+        }
+        if self.key.as_deref() == Some(PERIOD_KEY) {
+            return self.refuse(format!("the key {PERIOD_KEY:?} is reserved for the record of periods"));
         }
         if let Some(period) = period.filter(|&time| !is_in_range(time) || !is_whole(time)) {
             return self

@@ -38,6 +38,8 @@ pub(super) struct Past {
     pub(super) took: Duration,
     pub(super) end: End,
     pub(super) attempt: u64,
+    /// The periods that it ran under, if they are recorded.
+    pub(super) periods: Option<Periods>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -58,7 +60,7 @@ impl Past {
 
     /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in [`after`](Self::after).
     fn period_end(self, now: SystemTime, periods: Periods) -> Option<SystemTime> {
-        let (own, current) = (periods.at(self.started), periods.at(now));
+        let (own, current) = (periods.of_run(self.started, self.periods), periods.at(now));
         let set_back = periods.at(self.counts_from.min(now)).end;
         let end = if current.start < own.start && set_back < own.start { set_back } else { own.end };
         (current.start < end).then_some(end)
@@ -91,8 +93,12 @@ impl Policy {
     /// Returns when the slot of a run is free again. `None` means never.
     fn free(&self, now: SystemTime, past: Past, slot: Option<Duration>) -> Option<SystemTime> {
         let next = self.retry_delay(past).or(slot).map(|wait| past.after(now, wait));
-        let next_period = self.periods().map(|periods| past.period_end(now, periods).unwrap_or(now));
-        next.into_iter().chain(next_period).min()
+        let Some(periods) = self.periods() else { return next };
+        let Some(end) = past.period_end(now, periods) else { return Some(now) };
+        // After a change of the offset or the clock, the run's period may lie ahead. A retry before then would be for the previous one.
+        let start = end - periods.length;
+        let earliest = if periods.at(now).start < start { start } else { now };
+        Some(next.map_or(end, |next| next.max(earliest).min(end)))
     }
 
     /// Returns the time from the start of a run to its retry, or `None` if it gets no retry.
@@ -102,11 +108,23 @@ impl Policy {
             past.took + doubled
         });
         match past.end {
-            _ if self.max_attempts.is_some_and(|max| past.attempt >= max.into()) => None,
+            _ if self.is_last(past.attempt) => None,
             End::Abandoned => Some(backoff.max(self.abandoned_after)),
             End::Failed if !self.no_retry_after_failure => Some(backoff),
             End::Failed | End::Succeeded => None,
         }
+    }
+
+    pub(super) fn is_last(&self, attempt: u64) -> bool {
+        self.max_attempts.is_some_and(|max| attempt >= max.into())
+    }
+
+    pub(super) fn is_last_if_failed(&self, attempt: u64) -> bool {
+        self.no_retry_after_failure || self.is_last(attempt)
+    }
+
+    pub(super) fn gives_up(&self, past: Past) -> bool {
+        past.end != End::Succeeded && self.retry_delay(past).is_none()
     }
 
     /// Returns the number of the attempt that follows `past` now.
@@ -123,7 +141,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const NOW: SystemTime = SystemTime::UNIX_EPOCH;
     const SUCCESS: Past =
-        Past { started: NOW, counts_from: NOW, took: Duration::ZERO, end: End::Succeeded, attempt: 1 };
+        Past { started: NOW, counts_from: NOW, took: Duration::ZERO, end: End::Succeeded, attempt: 1, periods: None };
 
     fn hourly() -> Policy {
         Policy { interval: Some(HOUR), ..Policy::default() }

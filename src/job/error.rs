@@ -1,6 +1,8 @@
 //! The error of a job.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use humantime::format_rfc3339_seconds;
 
 use crate::{
     driver::retry::Failed,
@@ -17,7 +19,7 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 ///
 /// | the closure has… | variants |
 /// |---|---|
-/// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning) |
+/// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
 /// | **run**, and its end is not in the ledger | [`NotRecorded`](Self::NotRecorded) |
 /// | as the error itself says | [`Lock`](Self::Lock) |
 ///
@@ -108,6 +110,8 @@ pub enum JobError {
         job: LockName,
         /// Diesel's error.
         r#source: Diesel,
+        /// Whether the cause was a lost connection, an interrupt, a conflict with another transaction, or a read-only server.
+        is_transient: bool,
     },
 
     /// The closure has run and returned `Ok`, but it is not confirmed that its end was written to the ledger. If it was not, the ledger shows the
@@ -146,9 +150,10 @@ pub enum JobError {
 
     /// The ledger has the format of an older release, and the call needs the new one. The closure has not run.
     #[error(
-        "job `{job}` has not run: periods, retries, locks per key and `make_due` need a newer table `named_lock_ledger`; run \
+        "job `{job}` has not run: periods, retries, locks per key or database and `make_due` need a newer table `named_lock_ledger`; run \
          this crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
-         (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`)"
+         (`diesel_named_lock::migration::MIGRATIONS`, feature `migrations`, or the SQL in its folder `migrations/`), \
+         or `named-lock init --apply` if that migration is already recorded"
     )]
     #[non_exhaustive]
     OutdatedLedger {
@@ -175,6 +180,65 @@ pub enum JobError {
         /// The session that holds the lock, if it still did when the server was asked.
         holder: Option<Box<SessionInfo>>,
     },
+
+    /// The period, key or interval has had its last attempt, without success. The closure has not run in this call.
+    ///
+    /// Only a job with [`fail_if_given_up`](super::SingletonJob::fail_if_given_up) returns it. Others return
+    /// [`NotDue`](super::JobOutcome::NotDue), and log this error at `warn`.
+    #[error(
+        "job `{job}` has not run: {}{}; fix the cause, then make it due or allow more attempts",
+        .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_rfc3339_seconds(next))),
+        given_up(.key, *.attempts)
+    )]
+    #[non_exhaustive]
+    GivenUp {
+        /// The job.
+        job: LockName,
+        /// Its key, if it has one.
+        key: Option<String>,
+        /// The number of runs that failed or were abandoned.
+        attempts: u64,
+        /// When the next period or interval is due, by the server's clock. `None` for a key.
+        next: Option<SystemTime>,
+    },
+}
+
+impl JobError {
+    /// Returns whether the closure has run, or may have: for [`NotRecorded`](Self::NotRecorded), and as [`NamedLockError::work_ran`] says.
+    ///
+    /// It describes the call that made the error. If a closure returns the error of a nested job or section, that closure has run,
+    /// whatever this says.
+    ///
+    /// ```
+    /// # use diesel_named_lock::job::SingletonJob;
+    /// let error = SingletonJob::new("").unwrap_err();
+    /// assert!(!error.work_ran() && !error.is_transient());
+    /// ```
+    #[must_use]
+    pub fn work_ran(&self) -> bool {
+        match self {
+            Self::Lock(error) => error.work_ran(),
+            _ => matches!(self, Self::NotRecorded { .. }),
+        }
+    }
+
+    /// Returns whether the closure has not run, and the same call may succeed later or on another connection.
+    ///
+    /// That holds for [`OtherKeyRunning`](Self::OtherKeyRunning), for some causes of [`Ledger`](Self::Ledger), and as
+    /// [`NamedLockError::is_transient`] says. Like [`work_ran`](Self::work_ran), it describes the call that made the error, which may be a
+    /// nested one.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Lock(error) => error.is_transient(),
+            _ => matches!(self, Self::OtherKeyRunning { .. } | Self::Ledger { is_transient: true, .. }),
+        }
+    }
+}
+
+pub(super) fn given_up(key: &Option<String>, attempts: u64) -> String {
+    let subject = key.as_ref().map_or_else(|| "it".to_owned(), |key| format!("key {:?}", excerpt(key)));
+    format!("{subject} was given up after attempt {attempts}")
 }
 
 /// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.

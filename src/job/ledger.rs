@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use diesel::result::{Error, QueryResult};
 
 use super::{
-    row::Row,
+    row::{Row, RowSqlType, text},
     server_time::ServerTime,
     sql::{self, Fragment, Rows},
 };
@@ -28,8 +28,17 @@ pub(super) async fn server_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Sy
 }
 
 /// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
-pub(super) async fn read<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>) -> Result<Vec<Row>, Failed> {
-    retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql::read(rows)).await)
+pub(super) async fn read<D: Driver<C>, C>(conn: &mut C, query: &Fragment<RowSqlType>) -> Result<Vec<Row>, Failed> {
+    retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)
+}
+
+pub(super) async fn has_no_key<D: Driver<C>, C>(conn: &mut C, row: &Row) -> Result<bool, Failed> {
+    Ok(retry!(D, conn, RetryOn::UnknownError, D::rows::<_, bool>(conn, sql::has_no_key(row)).await)? == [true])
+}
+
+pub(super) async fn database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<String>, Failed> {
+    let mut names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql::database()).await)?;
+    Ok(names.pop().flatten().as_deref().map(text))
 }
 
 /// Ends the transaction that a read begins without autocommit. Its locks would stay otherwise.
@@ -81,13 +90,13 @@ pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: 
         return Err(first);
     }
     let has_ended = |rows: Vec<Row>| rows.iter().any(|row| row.is_own() && row.has_ended());
-    if read::<D, C>(conn, rows).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
+    if read::<D, C>(conn, &sql::read(rows)).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
 }
 
 /// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns `NotFound` as
 /// [`succeed`] does. Then nothing is rolled back, because this may be another session, which the closure swapped in.
 pub(super) async fn fail<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
-    if !read::<D, C>(conn, rows).await.map_err(|failed| failed.error)?.iter().any(Row::is_own) {
+    if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_own) {
         return Err(Error::NotFound);
     }
     let written = retry!(D, conn, RetryOn::Rollback, write_failure::<D, C>(conn, rows, end).await);
@@ -114,11 +123,6 @@ async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment
         D::pause(pause).await;
     }
     Ok(0)
-}
-
-/// Whether the session that read these rows is known to have autocommit. It is unknown if there is no row.
-pub(super) fn autocommits(rows: &[Row]) -> bool {
-    rows.first().is_some_and(|row| row.reader.autocommits)
 }
 
 pub(super) fn host() -> String {

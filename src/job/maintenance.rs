@@ -23,16 +23,19 @@ impl SingletonJob {
     pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
         let rows = Rows { with_job_row: self.depends_on_job_row(), ..self.rows() };
-        ledger::update::<D, C>(conn, &sql::make_due(rows)).await.map_err(|failed| match failed.is_no_table() {
-            true => self.unreadable(failed),
-            false => self.unwritable(failed),
-        })
+        let Err(failed) = ledger::update::<D, C>(conn, &sql::make_due(rows)).await else { return Ok(()) };
+        // If the table can be read, only a privilege is missing, and the server's error names it.
+        if failed.is_no_table() {
+            let autocommits = self.snapshot::<D, C>(conn).await?.autocommits();
+            ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.unusable(failed))?;
+        }
+        Err(self.unwritable(failed))
     }
 
     pub(super) async fn remove_keys<D: Driver<C>, C>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
-        let unusable = |failed: Failed| self.unusable(failed.error);
-        let before = server_time::<D, C>(conn).await.map_err(|error| self.unusable(error))?;
+        let unusable = |failed: Failed| self.unusable(failed);
+        let before = server_time::<D, C>(conn).await.map_err(|error| self.interrupted(error))?;
         let before = before.checked_sub(age).unwrap_or(UNIX_EPOCH);
         let (job, mut after, mut removed) = (self.name().as_str(), None, 0);
         loop {
@@ -74,6 +77,6 @@ impl SingletonJob {
     async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;
-        commit_first::<D, C>(conn).await.map_err(|failed| self.unusable(failed.error))
+        commit_first::<D, C>(conn).await.map_err(|failed| self.unusable(failed))
     }
 }

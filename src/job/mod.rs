@@ -7,6 +7,7 @@ mod due;
 mod error;
 mod ledger;
 mod maintenance;
+mod marks;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 mod outcome;
@@ -15,7 +16,9 @@ mod protocol;
 mod row;
 mod server_time;
 mod singleton;
+mod snapshot;
 mod sql;
+mod start;
 mod status;
 
 #[cfg(feature = "blocking")]

@@ -10,16 +10,17 @@ use diesel::result::QueryResult;
 
 use super::{
     JobError, JobOutcome, JobRun, JobStatus, LedgerEntry, LedgerError, ledger,
-    protocol::{Skip, Started, UNRECORDED, text_of_panic},
+    protocol::{Skip, UNRECORDED, text_of_panic},
+    start::Started,
     status,
 };
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
+    driver::{access::Within, nonblocking::Nonblocking, status::nonblocking::AnyConnection},
     error::NamedLockError,
     job,
     lock::{
         nonblocking::{
-            cancel::{finished, poison_on_drop},
+            cancel::{Connection, finished, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, HeldLock},
             work::{AsyncWork, caught},
@@ -27,7 +28,7 @@ use crate::{
         watch::Watch,
     },
     name::{LockName, names::Names},
-    section::acquire::Request,
+    section::{acquire::Request, outcome::Section},
 };
 
 /// A job that one of several machines runs: [`job::SingletonJob`] for async connections.
@@ -97,6 +98,19 @@ impl SingletonJob {
         Self(self.0.lock_per_key())
     }
 
+    /// Makes the locks belong to the database, like [`SingletonJob::per_database`](crate::job::SingletonJob::per_database).
+    pub fn per_database(self) -> Self {
+        Self(self.0.per_database())
+    }
+
+    /// Also holds `lock` from before the start is recorded. This is for the program `named-lock`, and no part of the API.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
+        self.0.second_lock = Some(lock.into());
+        self
+    }
+
     /// Waits up to `timeout` for the lock, like [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     pub fn wait_for_lock(self, timeout: Duration) -> Self {
         Self(self.0.wait_for_lock(timeout))
@@ -117,6 +131,11 @@ impl SingletonJob {
         Self(self.0.max_attempts(attempts))
     }
 
+    /// Makes it an error that the job was given up, like [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    pub fn fail_if_given_up(self) -> Self {
+        Self(self.0.fail_if_given_up())
+    }
+
     /// Sets when a run that never ended is due again, like
     /// [`SingletonJob::retry_abandoned_after`](crate::job::SingletonJob::retry_abandoned_after). Defaults to at once.
     pub fn retry_abandoned_after(self, time: Duration) -> Self {
@@ -129,7 +148,7 @@ impl SingletonJob {
         Self(self.0.no_retry_after_failure())
     }
 
-    /// Returns the name of the job, which is also the name of the lock that its keys share.
+    /// Returns the name of the job. By default, the lock that its keys share has the same name.
     #[must_use]
     pub fn name(&self) -> &LockName {
         self.0.name()
@@ -150,12 +169,12 @@ impl SingletonJob {
         self.0.check()
     }
 
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait, unless [told to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told to](Self::wait_for_lock).
     ///
     /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs fifteen round trips on
     /// a warm connection, or four if the job is not due.
     ///
-    /// If the future is dropped, the session is [given up](crate::nonblocking#cancellation), and the run shows as
+    /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation), and the run shows as
     /// [`Abandoned`](super::JobState::Abandoned), as if its process had been killed.
     ///
     /// # Errors
@@ -198,24 +217,31 @@ impl SingletonJob {
             + 'a,
         'a: 'c,
     {
-        let job = self.0.clone();
-        async move {
-            let mut checking = poison_on_drop(&mut *conn);
-            let checked = job.precheck::<Nonblocking, C>(&mut checking).await;
-            let autocommits = match finished(checking, checked) {
-                Ok(autocommits) => autocommits,
-                Err(skip) => return skip.outcome(),
-            };
-            let mut held_lock = match acquire(&job, conn, job.run_lock()?).await {
-                Ok(held_lock) => held_lock,
-                Err(skip) => return skip.outcome(),
-            };
-            let ran = caught(run_locked(&job, &mut held_lock, autocommits, work)).await;
-            // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
-            held_lock.hold().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
-            let section = held_lock.finish(ran).await.section;
-            job.released(section.value.unwrap_or_else(|panic| resume_unwind(panic)), section.error)
-        }
+        run_on(self.0.clone(), conn, work)
+    }
+
+    /// Runs the job on a connection inside a value of your own, like [`SingletonJob::run_within`](crate::job::SingletonJob::run_within).
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`run`](Self::run).
+    pub fn run_within<'a, 'o, O, C, T, E, G, F>(
+        &self,
+        outer: &'o mut O,
+        to_connection: G,
+        work: F,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send + use<'a, 'o, O, C, T, E, G, F>
+    where
+        O: Send + ?Sized,
+        C: AnyConnection,
+        T: Send + 'a,
+        E: From<JobError> + Display + Send + 'a,
+        G: FnMut(&mut O) -> &mut C + Send,
+        for<'r> F:
+            AsyncFnOnce(&'r mut O) -> Result<T, E> + AsyncWork<&'r mut O, Result<T, E>, Future: Send> + Send + 'a,
+        'a: 'o,
+    {
+        run_on(self.0.clone(), Within { outer, to_connection }, async move |outer: &mut O, _| work(outer).await)
     }
 
     /// Runs `async |watch, run| …` while the session is kept alive, like
@@ -242,11 +268,49 @@ impl SingletonJob {
             + 'a,
         'a: 'c,
     {
-        let job = self.0.clone();
-        self.run_with(conn, async move |conn, run| {
+        let job = job::SingletonJob { is_kept_alive: true, ..self.0.clone() };
+        Self(job.clone()).run_with(conn, async move |conn, run| {
             let (watch, interval) = job.watch::<Nonblocking, C>(conn).await?;
             keep_alive_while(conn, interval, &watch, work(&watch, run)).await
         })
+    }
+
+    /// Returns the keys that are given up, like [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys).
+    ///
+    /// If the future is dropped, the connection is marked broken.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of its blocking namesake.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn given_up_keys<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+    ) -> impl Future<Output = Result<Vec<String>, JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.find_given_up_keys::<Nonblocking, C>(&mut conn).await;
+            finished(conn, result)
+        }
+    }
+
+    /// Returns the name of the lock on this connection, like [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on).
+    ///
+    /// If the future is dropped, the connection is marked broken.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of its blocking namesake.
+    #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
+    pub fn lock_name_on<C: AnyConnection>(
+        &self,
+        conn: &mut C,
+    ) -> impl Future<Output = Result<LockName, JobError>> + Send {
+        async move {
+            let mut conn = poison_on_drop(conn);
+            let result = self.0.on::<Nonblocking, C>(&mut conn).await.map(|job| job.lock_name());
+            finished(conn, result)
+        }
     }
 
     /// Makes the job, or its key, due, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
@@ -368,48 +432,97 @@ where
     type Future = Fut;
 }
 
-async fn run_locked<C, T, E, F>(
+async fn run_on<P, T, E, F>(job: job::SingletonJob, mut conn: P, work: F) -> Result<JobOutcome<T>, E>
+where
+    P: Connection,
+    T: Send,
+    E: From<JobError> + Display + Send,
+    for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
+{
+    let mut preparing = poison_on_drop(conn.connection());
+    let prepared = job.prepare::<Nonblocking, P::Target>(&mut preparing).await;
+    let (job, autocommits) = match finished(preparing, prepared) {
+        Ok(prepared) => prepared,
+        Err(skip) => return skip.outcome(),
+    };
+    let mut held_lock = match acquire(&job, conn, job.run_lock()?).await {
+        Ok(held_lock) => held_lock,
+        Err(skip) => return skip.outcome(),
+    };
+    #[cfg(feature = "cli")]
+    let second_hold = match acquire_second(&job, &mut held_lock).await {
+        Ok(hold) => hold,
+        Err(error) => return Err(JobError::from(held_lock.finish(error).await.section.value).into()),
+    };
+    let ran = caught(run_locked(&job, &mut held_lock, autocommits, work)).await;
+    #[cfg(feature = "cli")]
+    if let Some(mut hold) = second_hold {
+        // Only the end of the session can have lost it, and the job's own lock reports that.
+        let _ = hold.release::<Nonblocking, _>(held_lock.conn()).await;
+    }
+    // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
+    held_lock.hold().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+    let Section { value, waited, held, error } = held_lock.finish(ran).await.section;
+    job.released(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
+}
+
+/// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against cancellation.
+#[cfg(feature = "cli")]
+async fn acquire_second<P: Connection>(
     job: &job::SingletonJob,
-    held_lock: &mut HeldLock<&mut C>,
+    held_lock: &mut HeldLock<P>,
+) -> Result<Option<crate::section::hold::Hold>, NamedLockError> {
+    let Some(lock) = job.second_lock.clone() else { return Ok(None) };
+    let lock = lock.timeout(job.wait.unwrap_or_default().saturating_sub(held_lock.waited()));
+    let mut hold = crate::section::hold::Hold::new(lock.locks().clone());
+    hold.acquire::<Nonblocking, _>(held_lock.conn(), &Request { idle_limit: None, ..lock.request()? }).await?;
+    Ok(Some(hold))
+}
+
+async fn run_locked<P, T, E, F>(
+    job: &job::SingletonJob,
+    held_lock: &mut HeldLock<P>,
     autocommits: bool,
     work: F,
 ) -> Result<JobOutcome<T>, E>
 where
-    C: AnyConnection,
+    P: Connection,
     T: Send,
     E: From<JobError> + Display + Send,
-    for<'r> F: AsyncJobWork<&'r mut C, Result<T, E>, Future: Send> + Send,
+    for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return work(held_lock.conn(), UNRECORDED).await.map(JobOutcome::Ran);
+        return work(held_lock.outer(), UNRECORDED).await.map(JobOutcome::Ran);
     }
     let started = match start(job, held_lock.conn(), autocommits).await {
         Ok(started) => started,
         Err(skip) => return skip.outcome(),
     };
     let mut inner = held_lock.inside();
-    let worked = caught(async { work(inner.conn(), started.run.clone()).await }).await;
-    let section = inner.finish(worked).await.section;
-    match section.value {
-        Ok(result) => job.end::<Nonblocking, C, T, E>(held_lock.conn(), &started, result, section.error).await,
+    let worked = caught(async { work(inner.outer(), started.run.clone()).await }).await;
+    let Section { value, waited, held, error } = inner.finish(worked).await.section;
+    match value {
+        Ok(value) => {
+            job.end::<Nonblocking, _, T, E>(held_lock.conn(), &started, Section { value, waited, held, error }).await
+        }
         Err(panic) => {
-            job.fail::<Nonblocking, C>(held_lock.conn(), &started, text_of_panic(&*panic)).await;
+            job.fail::<Nonblocking, _>(held_lock.conn(), &started, text_of_panic(&*panic)).await;
             resume_unwind(panic)
         }
     }
 }
 
-async fn acquire<'c, C: AnyConnection>(
+async fn acquire<P: Connection>(
     job: &job::SingletonJob,
-    conn: &'c mut C,
+    conn: P,
     (names, request): (Names, Request),
-) -> Result<HeldLock<&'c mut C>, Skip> {
-    let (conn, error) = match section::begin(conn, names, request).await {
+) -> Result<HeldLock<P>, Skip> {
+    let (mut conn, error) = match section::begin(conn, names, request).await {
         Ok(held_lock) => return Ok(held_lock),
         Err(failure) => failure.with_holder().await.into_parts(),
     };
-    let mut conn = poison_on_drop(conn);
-    let skip = job.not_acquired::<Nonblocking, C>(&mut conn, error).await;
+    let mut conn = poison_on_drop(conn.connection());
+    let skip = job.not_acquired::<Nonblocking, P::Target>(&mut conn, error).await;
     Err(finished(conn, skip))
 }
 

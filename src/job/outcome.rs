@@ -23,7 +23,7 @@ use crate::session::{ConnectionId, SessionInfo};
 ///     JobOutcome::Ran(()) => println!("done"),
 ///     JobOutcome::Busy(_) => println!("its lock is held"),
 ///     JobOutcome::NotDue { next: Some(_) } => println!("not due yet"),
-///     JobOutcome::NotDue { next: None } => println!("already done, never due again"),
+///     JobOutcome::NotDue { next: None } => println!("never due again"),
 /// }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +38,9 @@ pub enum JobOutcome<T> {
     /// [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
+    ///
+    /// **That does not mean that it has succeeded.** It may be waiting for a retry, or it was given up and lacks
+    /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     NotDue {
         /// When it is due next, by the server's clock. `None` if this key has succeeded or has had its last attempt.
         next: Option<SystemTime>,
@@ -62,7 +65,7 @@ impl<T> fmt::Display for JobOutcome<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobRun {
-    /// The [period](crate::job::SingletonJob::once_per), if the job has periods. It may begin up to 10 seconds after the run does.
+    /// The [period](crate::job::SingletonJob::once_per), if the job has periods. It has begun, by the server's clock.
     pub period: Option<Range<SystemTime>>,
     /// The [key](crate::job::SingletonJob::once_for), if the job has one.
     pub key: Option<String>,
@@ -76,7 +79,7 @@ pub struct JobRun {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
-    /// The number of runs that were started, for the key that was asked for or for all keys.
+    /// The number of runs that were started, for the key that was asked for or for the job. Once a job has periods, keys no longer add to it.
     pub runs: u64,
     /// When the last run started.
     pub started: SystemTime,
@@ -95,6 +98,11 @@ pub struct JobStatus {
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since then.
     pub failures: u64,
+    /// Whether the run failed or was abandoned, and was the last attempt for its period, key or interval.
+    ///
+    /// It stays true until the next run starts, or until [`make_due`](crate::job::SingletonJob::make_due). Older releases, and a ledger that is
+    /// not upgraded, don't record a last attempt. Their runs are judged only by the options of the job whose status is read.
+    pub given_up: bool,
 }
 
 /// The state of a run.
@@ -128,8 +136,8 @@ pub enum JobState {
 pub struct LedgerEntry {
     /// The name of the job, which is that of its lock.
     pub job: String,
-    /// What the run was for ([`once_for`](crate::job::SingletonJob::once_for)). `None` for the last run of the job, whatever it was
-    /// for.
+    /// What the run was for ([`once_for`](crate::job::SingletonJob::once_for)). `None` for the job itself: its last period, or without
+    /// periods its last run for any key.
     pub key: Option<String>,
     /// The run.
     pub status: JobStatus,

@@ -16,12 +16,15 @@ use log::warn;
 
 use super::{
     due::Verdict,
-    error::JobError,
+    error::{JobError, given_up},
     ledger,
     outcome::{JobOutcome, JobRun, JobState},
-    row::{Row, find},
+    period::PERIOD_KEY,
+    row::Row,
     singleton::SingletonJob,
-    sql::{self, Counts, Rows, Start},
+    snapshot::Snapshot,
+    sql::{self, Rows},
+    start::Started,
 };
 use crate::{
     driver::{
@@ -31,7 +34,7 @@ use crate::{
     },
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
-    name::names::Names,
+    name::{folded, names::Names},
     section::{
         acquire::Request,
         ask::{describe_session, longest_idle_time},
@@ -66,12 +69,6 @@ impl From<JobError> for Skip {
     }
 }
 
-/// A run whose start is in the ledger.
-pub(super) struct Started {
-    pub(super) run: JobRun,
-    is_upgraded: bool,
-}
-
 /// The run of a job without a ledger.
 pub(super) const UNRECORDED: JobRun = JobRun { period: None, key: None, attempt: 1 };
 
@@ -81,16 +78,42 @@ impl SingletonJob {
         self.policy.interval.is_some() || self.policy.period.is_some() || self.key.is_some()
     }
 
-    fn needs_upgrade(&self) -> bool {
-        self.policy.period.is_some() || self.policy.limits_retries() || self.has_key_lock
+    pub(super) fn needs_upgrade(&self) -> bool {
+        self.policy.period.is_some() || self.policy.limits_retries() || self.has_key_lock || self.is_per_database
     }
 
     pub(super) fn depends_on_job_row(&self) -> bool {
         self.key.is_none() || self.policy.interval.is_some()
     }
 
+    /// Returns the rows that a run writes.
     pub(super) fn rows(&self) -> Rows<'_> {
-        Rows { job: self.name().as_str(), with_job_row: true, key: self.key.as_deref() }
+        let key = self.key.as_deref().or(self.policy.period.map(|_| PERIOD_KEY));
+        Rows { job: self.name().as_str(), with_job_row: true, key }
+    }
+
+    /// Returns the last run for this job's key, periods or interval.
+    pub(super) fn own_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
+        match (&self.key, self.policy.period, self.policy.interval) {
+            (Some(_), ..) => snapshot.key.as_ref(),
+            (_, Some(_), _) => snapshot.last_period(),
+            (.., Some(_)) => snapshot.job.as_ref(),
+            _ => snapshot.summary(),
+        }
+    }
+
+    /// Returns the job with the locks that it has on this connection.
+    pub(super) async fn on<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Self, JobError> {
+        if !self.is_per_database {
+            return Ok(self.clone());
+        }
+        let database = ledger::database::<D, C>(conn).await;
+        let database =
+            database.map_err(|failed| NamedLockError::Broken { name: self.name().clone(), source: failed.error })?;
+        let database =
+            database.ok_or_else(|| JobError::NoLedger { job: self.name().clone(), source: Error::NotFound })?;
+        // Names that differ in letter case are one database on some systems.
+        Ok(Self { database: Some(folded(&database)), ..self.clone() })
     }
 
     /// Returns the lock that is held throughout the run.
@@ -101,7 +124,13 @@ impl SingletonJob {
     /// Returns the job's lock, for the start of a run with a lock per key. It always waits, because other keys hold it only briefly.
     pub(super) fn start_lock(&self) -> Result<(Names, Request), JobError> {
         let lock = self.lock.clone().timeout(self.wait.unwrap_or_default().max(NamedLock::DEFAULT_TIMEOUT));
-        Ok((lock.locks().clone(), Request { idle_limit: None, ..lock.request()? }))
+        Ok((Names::One(self.job_lock()), Request { idle_limit: None, ..lock.request()? }))
+    }
+
+    /// Does all that comes before the lock. Returns the results of [`on`](Self::on) and [`precheck`](Self::precheck).
+    pub(super) async fn prepare<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Self, bool), Skip> {
+        let autocommits = self.precheck::<D, C>(conn).await?;
+        Ok((self.on::<D, C>(conn).await?, autocommits))
     }
 
     /// Skips the run without a lock, if the ledger is certain that it is not due. Otherwise returns whether the session is known to have
@@ -109,32 +138,32 @@ impl SingletonJob {
     ///
     /// Nothing may be read that is stale or not committed. So a transaction that raw SQL has begun is committed first. MySQL has no
     /// variable that says whether there is one.
-    pub(super) async fn precheck<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, Skip> {
+    async fn precheck<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, Skip> {
         self.check()?;
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
             return Ok(false);
         }
         match commit_first::<D, C>(conn).await {
             // The server may have rolled back instead, and the next commit would succeed.
-            Err(failed) if failed.number.is_some() => return Err(self.unusable(failed.error).into()),
+            Err(failed) if failed.number.is_some() => return Err(self.unusable(failed).into()),
             // Any other failure comes again under the lock, and is reported then.
             Err(_) => return Ok(false),
             Ok(()) => {}
         }
-        let Ok(rows) = self.read::<D, C>(conn).await else { return Ok(false) };
-        if ledger::end_read::<D, C>(conn, ledger::autocommits(&rows)).await.is_err() {
+        let Ok(snapshot) = self.read::<D, C>(conn).await else { return Ok(false) };
+        if ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.is_err() {
             return Ok(false);
         }
-        if let Verdict::NotDue(next) = self.verdict(&rows)
-            && rows.iter().all(|row| self.is_certain(row))
+        if let Verdict::NotDue(next) = self.verdict(&snapshot)
+            && self.deciding_rows(&snapshot).into_iter().flatten().all(|row| self.is_certain(row))
         {
-            return Err(Skip::NotDue(next));
+            return Err(self.not_due(&snapshot, next));
         }
         // This saves the wait for the job's lock, under which the key may be running.
-        if self.has_key_lock && self.wait.is_none() && find(&rows, true).is_some_and(|row| !row.has_ended()) {
+        if self.has_key_lock && self.wait.is_none() && snapshot.key.as_ref().is_some_and(|row| !row.has_ended()) {
             self.skip_if_running::<D, C>(conn).await?;
         }
-        Ok(ledger::autocommits(&rows))
+        Ok(snapshot.autocommits())
     }
 
     fn is_certain(&self, row: &Row) -> bool {
@@ -147,95 +176,66 @@ impl SingletonJob {
         }
     }
 
-    async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<Row>, JobError> {
-        let rows = ledger::read::<D, C>(conn, self.rows()).await.map_err(|failed| self.unreadable(failed))?;
-        if self.needs_upgrade() && !rows.iter().all(Row::is_upgraded) {
+    pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
+        let query = sql::snapshot(self.name().as_str(), self.key.as_deref(), self.policy.period.is_some());
+        ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.unreadable(failed))
+    }
+
+    /// Reads the rows for a run, which may need the upgraded table.
+    pub(super) async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
+        let snapshot = self.snapshot::<D, C>(conn).await?;
+        if self.needs_upgrade() && !snapshot.rows().all(Row::is_upgraded) {
             return Err(JobError::OutdatedLedger { job: self.name().clone() });
         }
-        Ok(rows)
+        Ok(snapshot)
     }
 
-    fn verdict(&self, rows: &[Row]) -> Verdict {
-        let past = |for_key| find(rows, for_key).and_then(Row::past);
-        rows.first().map_or(Verdict::Due, |row| self.policy.verdict(row.reader.now.0, past(false), past(true)))
+    fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
+        let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
+        [last, snapshot.key.as_ref()]
     }
 
-    async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
+    pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {
+        let [last, same] = self.deciding_rows(snapshot).map(|row| row?.past());
+        snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, same))
+    }
+
+    /// Explains a job that is not due. Its last run must not be running.
+    pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
+        if let Some(past) = self.own_row(snapshot).and_then(Row::past).filter(|&past| self.policy.gives_up(past)) {
+            let error =
+                JobError::GivenUp { job: self.name().clone(), key: self.key.clone(), attempts: past.attempt, next };
+            if self.fails_if_given_up {
+                return error.into();
+            }
+            warn!(target: TARGET, "{error}");
+        }
+        Skip::NotDue(next)
+    }
+
+    pub(super) async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
         let holder = match self.last_run::<D, C>(conn).await? {
             Some(run) if run.state == JobState::Running => {
                 Some(describe_session::<D, C>(conn, run.connection_id).await)
             }
             _ => None,
         };
-        ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.unusable(failed.error))?;
+        ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.unusable(failed))?;
         holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.into()))))
     }
 
     /// Explains a lock that was not acquired.
     pub(super) async fn not_acquired<D: Driver<C>, C>(&self, conn: &mut C, error: NamedLockError) -> Skip {
         let NamedLockError::Timeout { name, holder, .. } = error else { return JobError::from(error).into() };
-        let tells_keys_apart = name == *self.name() && (self.wait.is_some() || self.has_key_lock);
+        let tells_keys_apart = name == self.job_lock() && (self.wait.is_some() || self.has_key_lock);
         let Some(key) = self.key.clone().filter(|_| tells_keys_apart) else { return Skip::Busy(holder) };
         if let Err(skip) = self.skip_if_running::<D, C>(conn).await {
             return skip;
         }
-        self.precheck::<D, C>(conn).await.err().unwrap_or(JobError::OtherKeyRunning { job: name, key, holder }.into())
-    }
-
-    /// Records the start of a run, if one is due. Call it under the job's lock, with the result of the precheck.
-    pub(super) async fn start<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
-        let rows = self.read_if_due::<D, C>(conn, autocommits).await?;
-        // The start is dated to the decision, because the next period may have begun by the time it is written.
-        let at = match (self.policy.period, rows.first()) {
-            (None, _) => None,
-            (Some(_), Some(row)) => Some(row.reader.now.0),
-            (Some(_), None) => Some(ledger::server_time::<D, C>(conn).await.map_err(|error| self.unusable(error))?),
-        };
-        let counts = [false, true].map(|for_key| self.counts(&rows, for_key));
-        let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
-        let run = JobRun { period, key: self.key.clone(), attempt: counts[usize::from(self.key.is_some())].attempt };
-        // Without a row, the format of the table is unknown. The old columns are enough unless an option needs more.
-        let is_upgraded = rows.first().map_or(self.needs_upgrade(), Row::is_upgraded);
-        let start = Start { at, host: ledger::host(), key_lock: self.key_lock(), is_upgraded, counts };
-        let written = ledger::write::<D, C>(conn, &sql::start(self.rows(), &start), ledger::autocommits(&rows)).await;
-        written.map_err(|failed| self.unwritable(failed))?;
-        Ok(Started { run, is_upgraded })
-    }
-
-    async fn read_if_due<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Vec<Row>, Skip> {
-        ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.unusable(failed.error))?;
-        let mut rows = self.read::<D, C>(conn).await?;
-        if !self.has_key_lock && find(&rows, true).and_then(Row::key_lock).is_some() {
-            self.skip_if_running::<D, C>(conn).await?;
-            // That run may have ended since the first read. No other one can have started.
-            rows = self.read::<D, C>(conn).await?;
-        }
-        let Verdict::NotDue(next) = self.verdict(&rows) else { return Ok(rows) };
-        let ended = match rows.iter().any(Row::is_in_future) {
-            true => ledger::write::<D, C>(conn, &sql::count_from_now(self.rows()), false).await.map(drop),
-            false => ledger::end_read::<D, C>(conn, ledger::autocommits(&rows)).await,
-        };
-        ended.map_err(|failed| self.unusable(failed.error))?;
-        Err(Skip::NotDue(next))
-    }
-
-    fn counts(&self, rows: &[Row], for_key: bool) -> Counts {
-        let Some(row) = find(rows, for_key) else {
-            return Counts { runs: 1, attempt: 1, succeeded: None, failures: None };
-        };
-        // The job's row may show another key that is still running under its own lock. Such a run counts as abandoned only when its
-        // key is started again.
-        let abandoned = u64::from(!row.has_ended() && row.key_lock().is_none())
-            + u64::from(find(rows, true).and_then(Row::key_lock).is_some());
-        let (succeeded, failures) = row.corrections(abandoned);
-        let attempt = row.past().map_or(1, |past| self.policy.next_attempt(row.reader.now.0, past));
-        Counts { runs: row.runs.saturating_add(1), attempt, succeeded, failures }
-    }
-
-    /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure has run.
-    pub(super) fn started(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
-        let started = section.value?;
-        section.error.map_or(Ok(started), |error| Err(self.unusable(error.into()).into()))
+        self.precheck::<D, C>(conn)
+            .await
+            .err()
+            .unwrap_or(JobError::OtherKeyRunning { job: self.name().clone(), key, holder }.into())
     }
 
     /// Returns the watch of a run that is kept alive, and the time between its pings.
@@ -246,23 +246,18 @@ impl SingletonJob {
         Ok((Watch::new(start, limit, format!("job `{}`", self.name())), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
-    /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and knows of a `lost` lock.
+    /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and knows of a lost lock.
     pub(super) async fn end<D, C, T, E>(
         &self,
         conn: &mut C,
         started: &Started,
-        result: Result<T, E>,
-        lost: Option<NamedLockError>,
+        section: Section<Result<T, E>>,
     ) -> Result<JobOutcome<T>, E>
     where
         D: Driver<C>,
         E: From<JobError> + Display,
     {
-        let result = match (result, lost) {
-            (Ok(_), Some(error)) => Err(JobError::from(error).into()),
-            (result, _) => result,
-        };
-        match result {
+        match self.result(section) {
             Ok(value) => match self.record_end::<D, C>(conn, started, None).await {
                 Ok(()) => Ok(JobOutcome::Ran(value)),
                 Err(source) => Err(JobError::NotRecorded { job: self.name().clone(), source }.into()),
@@ -276,8 +271,13 @@ impl SingletonJob {
 
     /// Records a failure, while an error or a panic is on its way to the caller.
     pub(super) async fn fail<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
-        if let Err(error) = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await {
+        let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
+        if let Err(error) = &recorded {
             warn!(target: TARGET, "job `{}`: its end is not in the ledger: {error}", self.name());
+        }
+        let JobRun { key, attempt, .. } = &started.run;
+        if self.policy.is_last(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
+            warn!(target: TARGET, "job `{}`: {}", self.name(), given_up(key, *attempt));
         }
     }
 
@@ -288,13 +288,13 @@ impl SingletonJob {
         error: Option<&str>,
     ) -> QueryResult<()> {
         // Other keys change the job's row meanwhile. Writing it in the closure's transaction could make the server roll that back.
-        let rows = Rows { with_job_row: !self.has_key_lock, ..self.rows() };
+        let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
         let end = sql::end(rows, error, started.is_upgraded);
         match error {
             None => ledger::succeed::<D, C>(conn, rows, &end).await?,
             Some(_) => ledger::fail::<D, C>(conn, rows, &end).await?,
         }
-        if let Some(lock) = self.key_lock()
+        if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
             && let Err(failed) = ledger::update::<D, C>(conn, &sql::end_in_job_row(rows.job, &lock, error)).await
         {
             warn!(target: TARGET, "job `{}`: the end of a key is missing from the job's status: {}", rows.job, failed.error);
@@ -305,32 +305,50 @@ impl SingletonJob {
     /// Returns the outcome for the caller, once the lock is released, or is known to be lost.
     pub(super) fn released<T, E: From<JobError>>(
         &self,
-        ran: Result<JobOutcome<T>, E>,
-        lost: Option<NamedLockError>,
+        section: Section<Result<JobOutcome<T>, E>>,
     ) -> Result<JobOutcome<T>, E> {
-        match (ran, lost) {
-            // With a ledger, the lock was still held when the closure had ended. A later loss can't matter to it.
-            (Ok(_), Some(error)) if !self.has_ledger() => Err(JobError::from(error).into()),
-            (ran, _) => ran,
+        // With a ledger, the lock was still held when the closure had ended. A later loss can't matter to it.
+        if self.has_ledger() { section.value } else { self.result(section) }
+    }
+
+    /// Returns the result of the closure, or the loss of its lock. A loss names the idle limit if that may have caused it.
+    fn result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
+        let Some(mut error) = section.error else { return section.value };
+        // The server counts from the last statement, which came before the closure. So the limit is not compared exactly.
+        if let NamedLockError::Lost { idle_limit, source: Some(_), .. } = &mut error
+            && !self.is_kept_alive
+            && self.lock.idle_limit.is_some_and(|limit| section.held >= limit / 2)
+        {
+            *idle_limit = self.lock.idle_limit;
+            // The closure's own error takes precedence, and only says that the connection is gone.
+            if section.value.is_err() {
+                warn!(target: TARGET, "job `{}`: {error}", self.name());
+            }
         }
+        section.value.and_then(|_| Err(JobError::from(error).into()))
     }
 
     pub(super) fn unreadable(&self, failed: Failed) -> JobError {
         match failed.is_no_table() {
             true => JobError::NoLedger { job: self.name().clone(), source: failed.error },
-            false => self.unusable(failed.error),
+            false => self.unusable(failed),
         }
     }
 
     pub(super) fn unwritable(&self, failed: Failed) -> JobError {
         match failed.number {
             Some(UNKNOWN_COLUMN) => JobError::OutdatedLedger { job: self.name().clone() },
-            _ => self.unusable(failed.error),
+            _ => self.unusable(failed),
         }
     }
 
-    pub(super) fn unusable(&self, source: Error) -> JobError {
-        JobError::Ledger { job: self.name().clone(), source }
+    pub(super) fn unusable(&self, failed: Failed) -> JobError {
+        JobError::Ledger { job: self.name().clone(), is_transient: failed.is_transient(), source: failed.error }
+    }
+
+    /// For a statement that needs no table, and so fails only with its connection.
+    pub(super) fn interrupted(&self, error: Error) -> JobError {
+        self.unusable(Failed { number: None, error })
     }
 }
 

@@ -11,7 +11,9 @@ use diesel::{
 
 use super::{
     due::{End, Past},
+    marks::Marks,
     outcome::{JobState, JobStatus},
+    period::{PERIOD_KEY, Periods},
     server_time::ServerTime,
 };
 use crate::name::LockName;
@@ -31,6 +33,7 @@ pub(super) type RowSqlType = (
     Count,
     (Nullable<Count>, Nullable<Count>, Nullable<Datetime>, Nullable<Count>, Nullable<Binary>, Nullable<Count>),
     (Datetime, Count, Bool, Bool, Bool),
+    Nullable<Count>,
 );
 
 #[derive(Debug, Queryable)]
@@ -47,6 +50,8 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
+    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in the period row.
+    pub(super) old_key_runs: Option<u64>,
 }
 
 /// The columns that the upgrade adds. All are `None` in a table without them.
@@ -76,7 +81,26 @@ impl Row {
     }
 
     pub(super) fn is_for_key(&self) -> bool {
-        !self.key.is_empty()
+        !self.key.is_empty() && !self.is_period_row()
+    }
+
+    pub(super) fn is_period_row(&self) -> bool {
+        self.key == PERIOD_KEY.as_bytes()
+    }
+
+    pub(super) fn is_same_run(&self, other: &Self) -> bool {
+        (self.runs, self.started) == (other.runs, other.started)
+    }
+
+    pub(super) fn marks(&self) -> Option<Marks> {
+        Marks::decode(self.tracked.waived_run?, self.runs)
+    }
+
+    /// Applies to the period row a `make_due` since its run. Every release records that in the job's row.
+    pub(super) fn inherit_waiver(&mut self, job: &Self) {
+        if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
+            self.tracked.waived_run = Some(self.runs);
+        }
     }
 
     pub(super) fn key(&self) -> Option<String> {
@@ -104,8 +128,8 @@ impl Row {
         self.runs.saturating_sub(self.tracked.run.unwrap_or(0))
     }
 
-    /// Returns the lock of a run that has not ended, if that is not the job's lock.
-    pub(super) fn key_lock(&self) -> Option<LockName> {
+    /// Returns the lock of a run that has not ended. `None` stands for the job's name.
+    pub(super) fn lock(&self) -> Option<LockName> {
         let name = self.tracked.key_lock.as_ref().filter(|_| self.untracked_runs() == 0)?;
         LockName::new(text(name)).ok()
     }
@@ -133,7 +157,8 @@ impl Row {
             untracked => self.tracked.attempt.unwrap_or(0).saturating_add(untracked),
         };
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
-        let past = Past { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt };
+        let periods = self.tracked.key_lock.as_ref().and_then(|stored| Periods::decode(&text(stored)));
+        let past = Past { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt, periods };
         (self.tracked.waived_run != Some(self.runs)).then_some(past)
     }
 
@@ -146,6 +171,11 @@ impl Row {
             (None, _) => JobState::Abandoned,
         };
         let (succeeded, failures) = self.corrections((state == JobState::Abandoned).into());
+        let given_up = self.marks().is_some_and(|marks| match state {
+            JobState::Failed { .. } => marks.is_last_if_failed,
+            JobState::Abandoned => marks.is_last_if_abandoned,
+            JobState::Running | JobState::Succeeded { .. } => false,
+        });
         JobStatus {
             runs: self.runs,
             started: self.started.0,
@@ -155,13 +185,9 @@ impl Row {
             connection_id: self.connection_id.into(),
             last_success: succeeded.or(self.tracked.succeeded.map(|time| time.0)),
             failures: failures.or(self.tracked.failures).unwrap_or(0),
+            given_up,
         }
     }
-}
-
-/// Returns the row of the key, or that of the job.
-pub(super) fn find(rows: &[Row], for_key: bool) -> Option<&Row> {
-    rows.iter().find(|row| row.is_for_key() == for_key)
 }
 
 /// What was written by hand may not be UTF-8.

@@ -48,7 +48,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// The ledger is the table `named_lock_ledger` in the connection's default database. This crate's migrations create and upgrade it: see
 /// [the guide](crate::docs::jobs). A job with none of these three options needs no table.
 ///
-/// The table has one row for each job, for its last run, and one for each of the job's keys. Names and keys are kept as bytes: `Report`
+/// The table has one row for each job, for its last run, one for its periods, and one for each of its keys. Names and keys are kept as bytes: `Report`
 /// and `report` are two jobs, although they are one lock on MySQL. The account needs `SELECT`, `INSERT` and `UPDATE`. Only
 /// [`remove_keys_older_than`](Self::remove_keys_older_than) removes rows.
 ///
@@ -71,7 +71,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///   another machine may start the job. The first machine learns that at the end, by [`NamedLockError::Lost`].
 /// * **One configuration for one name.** If machines run a job with different options, each machine applies its own options.
 /// * **Several databases.** The lock belongs to the server, the ledger to the database. If two applications have a job of the same name in
-///   two databases, one is [`Busy`](super::JobOutcome::Busy) while the other runs. [`LockName::scoped`] separates them.
+///   two databases, one is [`Busy`](super::JobOutcome::Busy) while the other runs. [`per_database`](Self::per_database) separates them.
 /// * **An unchanged session.** The ledger's entries are committed, whatever the session is set to. So a job with a ledger ends
 ///   transactions that Diesel does not know: see below.
 ///
@@ -84,7 +84,7 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// * **commits** what the closure leaves uncommitted, if it returns `Ok`, together with the end of the run: both or neither,
 /// * **rolls back** what the closure leaves uncommitted, if it returns an error or panics.
 ///
-/// If `KILL QUERY` strikes the first of these commits, what was uncommitted may be rolled back without an error, if that commit waited for a
+/// If `KILL QUERY` interrupts the first of these commits, what was uncommitted may be rolled back without an error, if that commit waited for a
 /// backup. So commit before the call.
 ///
 /// A transaction that the closure has begun by Diesel and leaves open is rolled back, and the run returns
@@ -97,6 +97,13 @@ pub struct SingletonJob {
     pub(super) has_key_lock: bool,
     pub(super) wait: Option<Duration>,
     pub(super) policy: Policy,
+    pub(super) is_per_database: bool,
+    pub(super) fails_if_given_up: bool,
+    #[cfg(feature = "cli")]
+    pub(super) second_lock: Option<NamedLock>,
+    /// This field and the next one are set only in the copy that a run makes.
+    pub(super) database: Option<String>,
+    pub(super) is_kept_alive: bool,
 }
 
 impl SingletonJob {
@@ -127,7 +134,19 @@ impl SingletonJob {
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid. Never fails for a [`LockName`].
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<Self, JobError> {
-        Ok(Self { lock: NamedLock::new(name)?, key: None, has_key_lock: false, wait: None, policy: Policy::default() })
+        Ok(Self {
+            lock: NamedLock::new(name)?,
+            key: None,
+            has_key_lock: false,
+            wait: None,
+            policy: Policy::default(),
+            is_per_database: false,
+            fails_if_given_up: false,
+            #[cfg(feature = "cli")]
+            second_lock: None,
+            database: None,
+            is_kept_alive: false,
+        })
     }
 
     /// Limits the job to one successful run in each fixed `period`, however often and however late in the period it is asked.
@@ -135,8 +154,9 @@ impl SingletonJob {
     /// Periods follow the server's clock in UTC, from 1 January 1970 plus the [`offset`](Self::offset). A run counts for the period in
     /// which it starts. A period in which nobody asks is not made up for.
     ///
-    /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call already counts for the coming period.
-    /// [The guide](crate::docs::jobs#periods) covers summer time.
+    /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call holds the lock and waits until the server's clock
+    /// reaches the coming period. No closure starts before its period. [The guide](crate::docs::jobs#periods) covers summer time, the first
+    /// deployment, and backfills by keys of the same name.
     ///
     /// Must be whole milliseconds, from 1 ms to [`MAX_INTERVAL`](Self::MAX_INTERVAL). Excludes `once_for` and `at_most_every`.
     pub fn once_per(mut self, period: Duration) -> Self {
@@ -144,7 +164,10 @@ impl SingletonJob {
         self
     }
 
-    /// Shifts the start of each [period](Self::once_per). With 2 hours, days begin at 02:00 UTC. With 4 days, weeks begin on Monday.
+    /// Shifts the start of each [period](Self::once_per). With 2 hours, days begin at 02:00 UTC. With 4 days, weeks begin on Monday
+    /// instead of Thursday.
+    ///
+    /// After a change, the last run counts for the new period that overlaps most with its own. So the next run moves by half a period at most.
     ///
     /// Defaults to zero.
     ///
@@ -197,6 +220,19 @@ impl SingletonJob {
         self
     }
 
+    /// Makes the job's locks belong to the connection's database, as its ledger does. The same job in another database of the server, such as
+    /// that of staging, is then no reason for [`Busy`](super::JobOutcome::Busy).
+    ///
+    /// Defaults to off: the lock has the job's name, and belongs to the whole server.
+    ///
+    /// **Machines with and without this option use different locks.** [The guide](crate::docs::jobs#several-databases) says how to switch.
+    /// Databases whose names differ only in letter case share their locks. A call that takes the lock first queries the name of the database,
+    /// and returns [`JobError::NoLedger`] if there is none.
+    pub fn per_database(mut self) -> Self {
+        self.is_per_database = true;
+        self
+    }
+
     /// Waits up to `timeout` for the lock, and then runs the job if it is still due. `Duration::MAX` waits for ever.
     ///
     /// Defaults to no wait.
@@ -243,6 +279,15 @@ impl SingletonJob {
         self
     }
 
+    /// Makes a call return [`JobError::GivenUp`] if its period, key or interval has had its last attempt without success. That follows from
+    /// [`max_attempts`](Self::max_attempts) or [`no_retry_after_failure`](Self::no_retry_after_failure).
+    ///
+    /// Defaults to off: the outcome is [`NotDue`](super::JobOutcome::NotDue), as after a success, and the error is logged at `warn`.
+    pub fn fail_if_given_up(mut self) -> Self {
+        self.fails_if_given_up = true;
+        self
+    }
+
     /// Sets when the job is due again after a run that never ended because its process or its session was killed. `time` counts from that
     /// run's start. The next [period](Self::once_per) is due in any case.
     ///
@@ -262,20 +307,33 @@ impl SingletonJob {
         self
     }
 
-    /// Returns the name of the job, which is also the name of the lock that its keys share.
+    /// Returns the name of the job. By default, the lock that its keys share has the same name.
     #[must_use]
     pub fn name(&self) -> &LockName {
         &self.lock.names()[0]
     }
 
     /// Returns the name of the lock that is held during a run: the job's name, or a hashed name with [`lock_per_key`](Self::lock_per_key).
+    ///
+    /// It ignores [`per_database`](Self::per_database), which needs a connection: see [`lock_name_on`](Self::lock_name_on).
     #[must_use]
     pub fn lock_name(&self) -> LockName {
-        self.key_lock().unwrap_or_else(|| self.name().clone())
+        self.key_lock().unwrap_or_else(|| self.job_lock())
+    }
+
+    /// Returns the lock that the job's keys share.
+    pub(super) fn job_lock(&self) -> LockName {
+        let name = self.name();
+        self.database
+            .as_ref()
+            .map_or_else(|| name.clone(), |database| LockName::hashed(&format!("{name}\0\0{database}")))
     }
 
     /// No job's name contains NUL, so no two pairs of job and key give the same text.
     pub(super) fn key_lock(&self) -> Option<LockName> {
-        self.key.as_ref().filter(|_| self.has_key_lock).map(|key| LockName::hashed(&format!("{}\0{key}", self.name())))
+        self.key
+            .as_ref()
+            .filter(|_| self.has_key_lock)
+            .map(|key| LockName::hashed(&format!("{}\0{key}", self.job_lock())))
     }
 }

@@ -1,6 +1,6 @@
 //! The runs of jobs: the table `named_lock_ledger`, as this crate's migration makes it.
 //!
-//! Each run is written to one row or two: that of the job, whose key is empty, and that of its key.
+//! Each run is written to one row or two: that of the job, whose key is empty, and that of its key or its periods.
 //!
 //! Texts go as bytes both ways, as UTF-8: what is sent as a text, the server takes to be in the session's character set, and
 //! converts. The empty key is `x''`: a literal or parameter that is an empty string, MariaDB takes for NULL if the session's
@@ -14,16 +14,21 @@ use std::{
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
-    sql_types::{BigInt, Binary, Bool, Datetime, Unsigned},
+    sql_types::{BigInt, Binary, Bool, Datetime, Nullable, Unsigned},
 };
 
-use super::row::RowSqlType;
+use super::{
+    marks::{self, Marks},
+    period::PERIOD_KEY,
+    row::{Row, RowSqlType},
+};
 use crate::{
     name::LockName,
     statement::{backend::NamedLockBackend, push_table},
 };
 
 const NOW: &str = "UTC_TIMESTAMP(6)";
+const ALL_IN_ORDER: &str = "ORDER BY job, job_key LIMIT 18446744073709551615";
 
 /// A statement that returns rows of the SQL type `ST`, or a part of a statement.
 #[derive(Clone, PartialEq)]
@@ -121,19 +126,21 @@ pub(super) struct Start {
     /// `None` stands for the time of the statement.
     pub(super) at: Option<SystemTime>,
     pub(super) host: String,
-    pub(super) key_lock: Option<LockName>,
     pub(super) is_upgraded: bool,
     /// For the row of the job, and for that of the key.
-    pub(super) counts: [Counts; 2],
+    pub(super) values: [Values; 2],
 }
 
 /// These are values and not increments, so that the statement can be retried. `None` keeps the stored value, which the end of another key
 /// may be changing.
-pub(super) struct Counts {
+#[derive(Clone)]
+pub(super) struct Values {
     pub(super) runs: u64,
     pub(super) attempt: u64,
     pub(super) succeeded: Option<SystemTime>,
     pub(super) failures: Option<u64>,
+    pub(super) key_lock: Option<String>,
+    pub(super) marks: Marks,
 }
 
 /// Each `SELECT` has a `LIMIT`, which overrides the session's `sql_select_limit`.
@@ -141,31 +148,77 @@ pub(super) fn now() -> Fragment<Datetime> {
     sql("SELECT ? LIMIT 1", [raw(NOW)]).returning()
 }
 
+pub(super) fn database() -> Fragment<Nullable<Binary>> {
+    raw("SELECT CAST(DATABASE() AS BINARY) LIMIT 1").returning()
+}
+
 pub(super) fn read(rows: Rows<'_>) -> Fragment<RowSqlType> {
-    select(sql("IS_USED_LOCK(?) IS NULL", [bytes(rows.job)]), sql("WHERE ? LIMIT 2", [rows.filter()]))
+    select(raw("0"), raw("NULL"), sql("WHERE ? LIMIT 2", [rows.filter()]))
+}
+
+/// Reads the job's row, the period row, and the row of the key.
+pub(super) fn snapshot(job: &str, key: Option<&str>, has_periods: bool) -> Fragment<RowSqlType> {
+    let keys = list([raw("x''"), bytes(PERIOD_KEY)].into_iter().chain(key.map(bytes)));
+    select(
+        sql("IS_USED_LOCK(?) IS NULL", [bytes(job)]),
+        if key.is_some() { raw("NULL") } else { old_key_runs(has_periods) },
+        sql("WHERE job = ? AND job_key IN (?) LIMIT 3", [bytes(job), keys]),
+    )
 }
 
 pub(super) fn read_all() -> Fragment<RowSqlType> {
-    select(raw("0"), raw("ORDER BY job, job_key LIMIT 18446744073709551615"))
+    select(raw("0"), old_key_runs(false), raw(ALL_IN_ORDER))
+}
+
+pub(super) fn unsuccessful_keys(job: &str) -> Fragment<RowSqlType> {
+    let filter = "WHERE job = ? AND ? AND (ended_at IS NULL OR error IS NOT NULL) ?";
+    select(raw("0"), raw("NULL"), sql(filter, [bytes(job), is_key(), raw(ALL_IN_ORDER)]))
+}
+
+fn is_key() -> Fragment {
+    sql("job_key NOT IN (x'', ?)", [bytes(PERIOD_KEY)])
+}
+
+/// Computes [`Row::old_key_runs`]. That reads all keys of a job, but only if it has periods and an older release has written its row.
+fn old_key_runs(has_periods: bool) -> Fragment {
+    let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
+    let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
+    let is_unmarked = || sql("(waived_run > runs AND waived_run % ? = runs) IS NOT TRUE", [number(marks::UNIT)]);
+    let old_keys = || sql("? AND ? AND ?", [others(), is_key(), is_unmarked()]);
+    let has_periods = if has_periods { raw("TRUE") } else { sql("? IS NOT NULL", [period_start()]) };
+    sql(
+        "IF(job_key = x'' AND ? AND ? \
+         AND EXISTS (SELECT 1 ? AND started_at = named_lock_ledger.started_at AND connection_id = named_lock_ledger.connection_id), \
+         (SELECT CAST(SUM(runs) AS UNSIGNED) ? AND (started_at < ?) IS NOT TRUE), NULL)",
+        [is_unmarked(), has_periods, old_keys(), old_keys(), period_start()],
+    )
+}
+
+/// Finds out whether the run in a job's row is in no key's row. Among 1,000 keys or more it is assumed to be, so that a start stays quick.
+pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
+    let select = "SELECT COUNT(*) < 1000 AND MAX(started_at = ? AND connection_id = ?) IS NOT TRUE \
+         FROM (SELECT started_at, connection_id FROM named_lock_ledger WHERE job = ? AND ? LIMIT 1000) AS some_keys LIMIT 1";
+    sql(select, [time(row.started.0), number(row.connection_id), bytes(row.job()), is_key()]).returning()
 }
 
 /// Reads both formats of the table: a natural join takes a column from its right side only if the left side lacks it.
-fn select(is_lock_free: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
+fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
     // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the name
     // `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
     let select = "SELECT job, job_key, runs, started_at, counts_from, ended_at, CAST(error AS BINARY), CAST(host AS BINARY), \
          process_id, connection_id, tracked_run, attempt, succeeded_at, failures, key_lock, waived_run, \
          UTC_TIMESTAMP(6), CONNECTION_ID(), @@autocommit <> 0, \
-         /*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED', ? \
+         /*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED', ?, ? \
          FROM named_lock_ledger NATURAL LEFT JOIN (SELECT NULL AS tracked_run, NULL AS attempt, NULL AS succeeded_at, \
          NULL AS failures, NULL AS key_lock, NULL AS waived_run) AS missing ?";
-    sql(select, [is_lock_free, rest]).returning()
+    sql(select, [is_lock_free, old_key_runs, rest]).returning()
 }
 
 pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
-    let [of_job, of_key] = start.counts.each_ref().map(|counts| start_columns(start, counts));
+    let [of_job, of_key] = start.values.each_ref().map(|values| start_columns(start, values));
     let names = list(of_job.iter().map(|(name, _)| raw(name)));
-    let inserts = rows.keys().zip([&of_job, &of_key]).map(|(key, columns)| {
+    let columns = rows.with_job_row.then_some(&of_job).into_iter().chain([&of_key]);
+    let inserts = rows.keys().zip(columns).map(|(key, columns)| {
         let values = columns.iter().map(|(_, value)| value.clone().unwrap_or(raw("DEFAULT")));
         sql("(?, ?, ?)", [bytes(rows.job), key, list(values)])
     });
@@ -182,10 +235,10 @@ pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
     )
 }
 
-fn start_columns(start: &Start, counts: &Counts) -> Vec<(&'static str, Option<Fragment>)> {
+fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fragment>)> {
     let at = start.at.map_or(raw(NOW), time);
     let mut columns = vec![
-        ("runs", Some(number(counts.runs))),
+        ("runs", Some(number(values.runs))),
         ("started_at", Some(at.clone())),
         ("counts_from", Some(at)),
         ("ended_at", Some(raw("NULL"))),
@@ -196,11 +249,12 @@ fn start_columns(start: &Start, counts: &Counts) -> Vec<(&'static str, Option<Fr
     ];
     if start.is_upgraded {
         columns.extend([
-            ("tracked_run", Some(number(counts.runs))),
-            ("attempt", Some(number(counts.attempt))),
-            ("succeeded_at", counts.succeeded.map(time)),
-            ("failures", counts.failures.map(number)),
-            ("key_lock", Some(start.key_lock.as_ref().map_or(raw("NULL"), |lock| bytes(lock.as_str())))),
+            ("tracked_run", Some(number(values.runs))),
+            ("attempt", Some(number(values.attempt))),
+            ("succeeded_at", values.succeeded.map(time)),
+            ("failures", values.failures.map(number)),
+            ("key_lock", Some(values.key_lock.as_ref().map_or(raw("NULL"), bytes))),
+            ("waived_run", Some(number(values.marks.encode(values.runs)))),
         ]);
     }
     columns
@@ -208,15 +262,16 @@ fn start_columns(start: &Start, counts: &Counts) -> Vec<(&'static str, Option<Fr
 
 /// Ends this session's run. Matches no row if another session has started a run since.
 pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fragment {
+    let unlock = sql("key_lock = IF(job_key = ?, key_lock, NULL)", [bytes(PERIOD_KEY)]);
     let tracked = match (is_upgraded, error) {
-        (false, _) => "",
-        (true, None) => "succeeded_at = UTC_TIMESTAMP(6), failures = 0, key_lock = NULL, ",
+        (false, _) => raw(""),
+        (true, None) => sql("succeeded_at = UTC_TIMESTAMP(6), failures = 0, ?, ", [unlock]),
         // A retry of the statement must not count the failure again.
-        (true, Some(_)) => "failures = failures + (ended_at IS NULL), key_lock = NULL, ",
+        (true, Some(_)) => sql("failures = failures + (ended_at IS NULL), ?, ", [unlock]),
     };
     sql(
         "UPDATE named_lock_ledger SET ?ended_at = UTC_TIMESTAMP(6), error = ? WHERE ? AND connection_id = CONNECTION_ID()",
-        [raw(tracked), error.map_or(raw("NULL"), bytes), rows.filter()],
+        [tracked, error.map_or(raw("NULL"), bytes), rows.filter()],
     )
 }
 
@@ -260,5 +315,5 @@ pub(super) fn remove_keys(job: &str, before: SystemTime, keys: &[Vec<u8>]) -> Fr
 }
 
 fn is_old(job: &str, before: SystemTime) -> Fragment {
-    sql("job = ? AND COALESCE(ended_at, started_at) < ?", [bytes(job), time(before)])
+    sql("job = ? AND ? AND COALESCE(ended_at, started_at) < ?", [bytes(job), is_key(), time(before)])
 }

@@ -348,7 +348,7 @@ impl<C: AnyConnection> Leadership<C> {
         let Some(mut watched) = self.end() else { unreachable!("it is resigned once") };
         let (name, connection_id) = (watched.names()[0].clone(), watched.connection_id());
         let released = watched.end(|guard| guard.release().map(drop).map_err(NamedLockError::from));
-        released.unwrap_or(Err(NamedLockError::Lost { name, connection_id, source: None }))
+        released.unwrap_or(Err(NamedLockError::Lost { name, connection_id, source: None, idle_limit: None }))
     }
 
     fn end(&mut self) -> Option<WatchedGuard<NamedLockGuard<C>>> {

@@ -284,6 +284,7 @@ impl<C: AnyOwnedConnection> Leadership<C> {
             name: watched.names()[0].clone(),
             connection_id: watched.connection_id(),
             source: None,
+            idle_limit: None,
         })
     }
 

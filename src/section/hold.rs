@@ -168,6 +168,6 @@ impl Hold {
     }
 
     pub(super) fn lost(&self, index: usize, source: Option<diesel::result::Error>) -> NamedLockError {
-        NamedLockError::Lost { name: self.name(index).clone(), connection_id: self.session, source }
+        NamedLockError::Lost { name: self.name(index).clone(), connection_id: self.session, source, idle_limit: None }
     }
 }

@@ -59,3 +59,30 @@ fn without_the_table_it_says_how_to_make_it() {
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
     assert_one_sentence(&refused.stderr, "`named-lock init --jobs`");
 }
+
+#[test]
+fn a_period_or_key_that_was_given_up_is_listed_and_raises_the_monitor_despite_a_recent_success() {
+    for (once, alarm) in [("--once-per=100y", "its last run was given up"), ("--once-for=b", "key \"b\" was given up")]
+    {
+        let database = database();
+        init(&database, &["--jobs"]);
+        let tool = |action, arguments: &[&str]| {
+            finish(tool_at(&database.url, &[&[action, &*database.name], arguments].concat()))
+        };
+        assert_eq!(tool("run", &[once, "true"]).status, 0);
+        database.connect().batch_execute("UPDATE named_lock_ledger SET waived_run = runs").unwrap();
+        assert_eq!(tool("run", &[once, "--max-attempts=1", "false"]).status, 1);
+        assert_eq!(tool("run", &["--once-for=c", "true"]).status, 0);
+
+        let checked = tool("jobs", &["--success-within=1d"]);
+        assert!(
+            checked.status == 2 && checked.stdout.contains("last succeeded") && checked.stdout.contains(alarm),
+            "{checked:?}"
+        );
+        assert_eq!(tool("jobs", &[]).stdout.matches("failed: exit status 1 (given up)").count(), 1);
+        assert_eq!(tool("jobs", &["--json"]).stdout.matches("\"given_up\": true").count(), 1);
+
+        assert_eq!(tool("run", &[once, "true"]).status, 0);
+        assert_eq!(tool("jobs", &["--success-within=1d"]).status, 0);
+    }
+}

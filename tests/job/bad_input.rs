@@ -1,6 +1,6 @@
 //! What can't be: refused before any I/O, or with a word on what to do.
 
-use std::time::Duration;
+use std::{ops::DerefMut, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -63,6 +63,7 @@ fn invalid_periods_retries_and_combinations_are_refused_before_any_io() {
         (daily().at_most_every(HOUR), "`once_per` excludes"),
         (daily().lock_per_key(), "`lock_per_key` needs"),
         (job().once_for(1).lock_per_key().at_most_every(HOUR), "`lock_per_key` excludes"),
+        (job().once_for("#named-lock:period"), "is reserved"),
         (daily().max_attempts(0), "at least 1"),
         (daily().retry_backoff(Duration::ZERO, HOUR), "invalid backoff"),
         (daily().retry_backoff(HOUR, MINUTE), "invalid backoff"),
@@ -123,24 +124,43 @@ fn without_its_table_a_job_says_which_migration_to_run_and_has_not_run() {
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
 }
 
+/// Connects as a temporary account that has only these privileges.
+fn connect_with(database: &Database, privileges: &str) -> impl DerefMut<Target = DbConnection> {
+    let name = fresh("few").replace('_', "");
+    // MariaDB's account names have up to 80 characters, MySQL's 32.
+    let name = &name[name.len().saturating_sub(32)..];
+    let account = format!("'{name}'@'localhost'");
+    let create = format!("CREATE USER {account}; GRANT {privileges} ON {}.* TO {account}", database.name);
+    connect().batch_execute(&create).expect("an account");
+    let conn = DbConnection::establish(&database.url.replacen("root", name, 1)).expect("a connection");
+    scopeguard::guard(conn, move |_| {
+        connect().batch_execute(&format!("DROP USER {account}")).expect("the account's end")
+    })
+}
+
 #[test]
 fn without_a_database_or_the_right_to_read_the_ledger_there_is_none() {
     let database = database_with_ledger();
-    let account = fresh("few").replace('_', "");
-    // MariaDB's account names have up to 80 characters, MySQL's 32.
-    let account = &account[account.len().saturating_sub(32)..];
-    let create =
-        format!("CREATE USER '{account}'@'localhost'; GRANT INSERT ON {}.* TO '{account}'@'localhost'", database.name);
-    connect().batch_execute(&create).expect("an account");
-    let mut few = DbConnection::establish(&database.url.replacen("root", account, 1)).expect("a connection");
+    let mut few = connect_with(&database, "INSERT");
     let mut none = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
-    for conn in [&mut few, &mut none] {
+    for conn in [&mut *few, &mut none] {
         let job = job("unreadable").at_most_every(HOUR);
         assert!(matches!(run(&job, conn), Err(JobError::NoLedger { .. })));
+        assert!(matches!(run(&job.clone().per_database(), conn), Err(JobError::NoLedger { .. })));
         assert!(matches!(job.status(conn), Err(JobError::NoLedger { .. })));
         conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
     }
-    connect().batch_execute(&format!("DROP USER '{account}'@'localhost'")).expect("the account's end");
+}
+
+#[test]
+fn make_due_names_a_missing_privilege_and_a_missing_table() {
+    let (database, job) = (database_with_ledger(), job("denied").once_for(1));
+    let mut conn = connect_with(&database, "SELECT, INSERT");
+    let error = job.make_due(&mut *conn).unwrap_err();
+    assert!(matches!(error, JobError::Ledger { .. }) && error.to_string().contains("UPDATE"), "{error}");
+    assert!(!error.is_transient());
+    database.undo_migration();
+    assert!(matches!(job.make_due(&mut *conn), Err(JobError::NoLedger { .. })));
 }
 
 #[test]

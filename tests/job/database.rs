@@ -84,14 +84,14 @@ pub fn fail(job: &SingletonJob, conn: &mut DbConnection) {
 /// As if its process had been killed: the session ends inside the work.
 pub fn abandon(job: &SingletonJob, database: &Database) {
     let mut conn = database.connect();
-    let own = id(&mut conn);
+    let (own, lock) = (id(&mut conn), job.lock_name_on(&mut conn).unwrap());
     let lost = job.run(&mut conn, |_| {
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
         Ok::<_, JobError>(())
     });
     assert!(lost.is_err(), "{lost:?}");
-    wait_until("the lock to be free", || holder(job.lock_name().as_str()).is_none());
+    wait_until("the lock to be free", || holder(lock.as_str()).is_none());
     assert_eq!(database.status(job).state, JobState::Abandoned);
 }
 

@@ -94,7 +94,7 @@ fn the_lock_is_held_until_the_end_is_recorded() {
     let holders = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&holders);
     conn.set_instrumentation(move |event: InstrumentationEvent<'_>| match event {
-        InstrumentationEvent::FinishQuery { query, .. } if query.to_string().contains("SET ended_at") => {
+        InstrumentationEvent::FinishQuery { query, .. } if query.to_string().contains("UPDATE named_lock_ledger") => {
             seen.lock().unwrap().push(holder(name.as_str()));
         }
         _ => {}

@@ -94,6 +94,7 @@ fn a_caller_that_waits_in_vain_learns_whether_another_key_is_running() {
             assert!(matches!(run(&running, &mut conn), Ok(JobOutcome::Busy(Some(_)))));
             let error = run(&blocked, &mut conn).unwrap_err();
             assert!(matches!(error, JobError::OtherKeyRunning { holder: Some(_), .. }), "{error:?}");
+            assert!(error.is_transient() && !error.work_ran());
             assert!(error.to_string().contains("has not run for key \"blocked\""), "{error}");
         });
     }

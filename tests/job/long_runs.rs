@@ -47,5 +47,17 @@ fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
         assert_eq!(ran(&job, &mut database.connect()).attempt, 2);
         Ok(())
     });
-    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
+    assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { idle_limit: None, .. }))), "{outcome:?}");
+}
+
+#[test]
+fn a_closure_that_is_idle_for_too_long_is_told_of_the_limit_and_the_remedy() {
+    let (database, job) = (database_with_ledger(), job("idle").once_per(DAY).idle_limit(3 * SECOND));
+    let outcome = job.run(&mut database.connect(), |_| {
+        assert_free_soon(job.name().as_str());
+        QueryResult::Ok(())
+    });
+    let error = outcome.unwrap_err();
+    assert!(["idle limit of 3s", "`run_kept_alive`"].iter().all(|part| error.to_string().contains(part)), "{error}");
+    assert!(matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. })));
 }

@@ -1,6 +1,6 @@
 //! A lock that was lost during the work.
 
-use diesel::r2d2::Pool;
+use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
     NamedLockError,
     job::{JobError, JobState},
@@ -83,4 +83,37 @@ fn a_pool_replaces_the_connection_of_a_run_whose_session_is_killed() {
     assert_sound(&pool, job.name().as_str());
     let again = job.run(&mut pool.get().unwrap(), |_| Ok::<_, JobError>(()));
     assert_eq!(again.unwrap(), RAN);
+}
+
+/// Without the job's lock, a machine without a lock per key may have started the same key.
+#[test]
+fn a_key_does_not_run_if_the_lock_of_its_job_was_lost_during_the_start() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), job("start").once_for(1).lock_per_key());
+    let trigger = "CREATE TRIGGER lose AFTER INSERT ON named_lock_ledger FOR EACH ROW";
+    conn.batch_execute(&format!("{trigger} DO RELEASE_LOCK('{}')", job.name())).unwrap();
+    let error = job.run(&mut conn, |_| -> Result<(), JobError> { panic!("the closure ran") }).unwrap_err();
+    assert!(matches!(error, JobError::Ledger { .. }) && error.to_string().contains("was lost"), "{error}");
+    assert!(error.is_transient() && !error.work_ran());
+    assert_free_soon(job.lock_name().as_str());
+}
+
+#[test]
+fn an_error_after_a_successful_closure_says_that_it_ran_and_is_not_transient() {
+    let (database, job) = (database_with_ledger(), job("ran").once_for(1).idle_limit(HOUR));
+    let [lost, not_recorded] = [&format!("DO RELEASE_LOCK('{}')", job.name()), "DELETE FROM named_lock_ledger"]
+        .map(|sql| JobError::from(job.run(&mut database.connect(), |conn| conn.batch_execute(sql)).unwrap_err()));
+    assert!(matches!(lost, JobError::Lock(NamedLockError::Lost { idle_limit: None, .. })), "{lost}");
+    assert!(matches!(not_recorded, JobError::NotRecorded { .. }), "{not_recorded}");
+    assert!([lost, not_recorded].iter().all(|error| error.work_ran() && !error.is_transient()));
+}
+
+#[test]
+fn a_ledger_that_is_locked_for_too_long_is_a_transient_error() {
+    let (database, job) = (database_with_ledger(), job("backup").once_for(1));
+    let (mut conn, mut backup) = (database.connect(), database.connect());
+    backup.batch_execute("LOCK TABLES named_lock_ledger READ").unwrap();
+    conn.batch_execute("SET lock_wait_timeout = 1").unwrap();
+    let error = run(&job, &mut conn).unwrap_err();
+    assert!(error.is_transient() && !error.work_ran(), "{error:?}");
 }

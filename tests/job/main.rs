@@ -1,21 +1,25 @@
 //! Singleton jobs on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
 
+mod backfills;
 mod bad_input;
 mod clock;
 mod cost;
 mod database;
 mod due;
 mod ends;
+mod given_up;
 mod keys;
 mod long_runs;
 mod look;
 mod lost;
 mod machine;
 mod maintenance;
+mod monitor;
 mod names;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod old_table;
+mod per_database;
 mod periods;
 mod processes;
 mod retries;
@@ -25,4 +29,5 @@ mod status;
 mod struck;
 mod uncommitted;
 mod whole_ledger;
+mod within;
 mod without_table;

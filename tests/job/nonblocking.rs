@@ -436,3 +436,36 @@ async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_is_told_of_a_loss() 
     let outcome = task.await.unwrap();
     assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_within_a_value_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
+    struct Shop(AsyncDbConnection);
+
+    async fn session(shop: &mut Shop) -> Result<u64, Error> {
+        Ok(id(&mut shop.0).await)
+    }
+
+    let (database, job) = (database_with_ledger(), hourly("within"));
+    let mut shop = Shop(connect_to(&database.tcp_url()).await);
+    let open = job.run_within(&mut shop, |shop| &mut shop.0, async |shop| Ok(begin(&mut shop.0).await?)).await;
+    assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
+    let endless =
+        job.run_within(&mut shop, |shop| &mut shop.0, async |_| std::future::pending::<Result<(), Error>>().await);
+    drop_once(endless, "the start", || last_run(&database, &job).state == JobState::Running).await;
+    assert_free_soon(job.name().as_str());
+
+    let (mut shop, spawned) = (Shop(connect_to(&database.tcp_url()).await), job.clone());
+    let outcome = tokio::spawn(async move { spawned.run_within(&mut shop, |shop| &mut shop.0, session).await }).await;
+    assert_eq!(outcome.unwrap(), Ok(JobOutcome::Ran(last_run(&database, &job).connection_id.get())));
+}
+
+/// The recipe of the guide.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_async_function_runs_as_a_job_on_a_blocking_connection() {
+    let (database, job) = (database_with_ledger(), job::SingletonJob::from(hourly("bridged")));
+    let work = async { Ok::<_, Error>(number(&mut testkit::nonblocking::connect().await, "SELECT 7 AS number").await) };
+    let outcome = tokio::task::spawn_blocking(move || {
+        job.run_kept_alive(&mut database.connect(), |_, _| tokio::runtime::Handle::current().block_on(work))
+    });
+    assert_eq!(outcome.await.unwrap(), Ok(JobOutcome::Ran(7)));
+}

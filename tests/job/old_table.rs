@@ -30,7 +30,13 @@ fn a_new_option_names_the_migration_whether_or_not_the_job_has_run_before() {
     let mut errors = vec![known.clone().once_for(1).make_due(&mut conn).unwrap_err()];
     for job in [known, job("new")] {
         let key = || job.clone().once_for(1);
-        let jobs = [key().lock_per_key(), key().max_attempts(2), key().retry_backoff(HOUR, HOUR), job.once_per(DAY)];
+        let jobs = [
+            key().per_database(),
+            key().lock_per_key(),
+            key().max_attempts(2),
+            key().retry_backoff(HOUR, HOUR),
+            job.once_per(DAY),
+        ];
         errors.extend(jobs.map(|job| run(&job, &mut conn).unwrap_err()));
     }
     for error in errors {

@@ -1,9 +1,9 @@
 //! One successful run in each fixed period.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, server_time};
 use testkit::world::*;
 
 use crate::{cost::counted, database::*};
@@ -27,14 +27,14 @@ fn a_late_retry_does_not_cost_the_next_night() {
 }
 
 #[test]
-fn asked_hourly_for_thirty_days_it_runs_thirty_times_and_keeps_one_row() {
+fn asked_hourly_for_thirty_days_it_runs_thirty_times_and_keeps_two_rows() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     for hour in 2..30 * 24 + 2 {
         set_clock(&mut conn, hour * HOUR);
         assert_eq!(run(&job, &mut conn).unwrap() == RAN, hour % 24 == 2, "hour {hour}");
     }
-    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM named_lock_ledger"), Some(1));
+    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM named_lock_ledger"), Some(2));
 }
 
 #[test]
@@ -42,8 +42,103 @@ fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("timer").once_per(MINUTE));
     for tick in 1..=40 {
-        set_clock(&mut conn, tick * MINUTE - 2 * SECOND + tick % 2 * 4 * SECOND);
+        set_clock(&mut conn, tick * MINUTE - SECOND / 100 + tick % 2 * 2 * SECOND);
         assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(tick * MINUTE));
+        assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(MINUTE + tick * MINUTE)));
+    }
+}
+
+/// On the real clock. The wait is longer than the idle limit.
+#[test]
+fn an_early_call_waits_for_the_boundary() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    let boundary = server_time(&mut conn).unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs() + 6;
+    let job = job("early").once_per(DAY).offset(Duration::from_secs(boundary % DAY.as_secs())).idle_limit(4 * SECOND);
+    let outcome = job.run_with(&mut conn, |conn, run| server_time(conn).map(|now| (now, run.period.unwrap())));
+    let Ok(JobOutcome::Ran((started, period))) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(period.start, UNIX_EPOCH + Duration::from_secs(boundary));
+    assert!(period.contains(&started), "{started:?} is not in {period:?}");
+}
+
+#[test]
+fn after_a_change_of_the_offset_the_next_run_is_in_the_next_night() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    // The old offset, the hour of the last run, the new offset, and the hour of the next run.
+    for hours in
+        [[2, 2, 3, 27], [3, 3, 2, 26], [2, 13, 5, 29], [23, 23, 1, 49], [1, 1, 23, 23], [2, 2, 14, 38], [14, 14, 2, 26]]
+    {
+        let [old, last, new, next] = hours.map(|hours| hours * HOUR);
+        let job = nightly().offset(old);
+        set_clock(&mut conn, last);
+        ran(&job, &mut conn);
+        let job = job.offset(new);
+        for now in [last + MINUTE, next - MINUTE] {
+            set_clock(&mut conn, now);
+            assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(next)), "{hours:?}");
+        }
+        let next = set_clock(&mut conn, next);
+        assert_eq!(ran(&job, &mut conn).period, Some(next..next + DAY));
+    }
+}
+
+#[test]
+fn an_earlier_offset_skips_no_day_after_a_late_run() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), nightly());
+    set_clock(&mut conn, DAY + 150 * MINUTE);
+    assert_eq!(ran(&job.clone().offset(3 * HOUR), &mut conn).period.unwrap().start, time(3 * HOUR));
+    assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(DAY + 2 * HOUR));
+}
+
+#[test]
+fn a_retry_under_a_later_offset_is_for_the_same_day() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), nightly());
+    set_clock(&mut conn, 2 * HOUR);
+    fail(&job, &mut conn);
+    let job = job.offset(3 * HOUR);
+    assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(3 * HOUR)));
+    let start = set_clock(&mut conn, 3 * HOUR);
+    let retry = ran(&job, &mut conn);
+    assert_eq!((retry.period, retry.attempt), (Some(start..start + DAY), 2));
+}
+
+#[test]
+fn after_a_change_of_the_length_a_run_counts_for_the_period_in_which_it_started() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    set_clock(&mut conn, 20 * HOUR);
+    for (old, new, next) in [(HOUR, DAY, DAY), (DAY, HOUR, 21 * HOUR)] {
+        let job = job("length").once_per(old);
+        ran(&job, &mut conn);
+        assert_eq!(run(&job.once_per(new), &mut conn).unwrap(), not_before(time(next)));
+    }
+}
+
+#[test]
+fn the_lines_of_the_guide_hold_a_new_job_until_night() {
+    let database = database_with_ledger();
+    let (mut conn, job) = (database.connect(), nightly());
+    for (hour, outcome) in [(14, not_before(time(26 * HOUR))), (26, RAN)] {
+        set_clock(&mut conn, hour * HOUR);
+        if job.status(&mut conn).unwrap().is_none() {
+            ran(&job, &mut conn);
+        }
+        assert_eq!(run(&job, &mut conn).unwrap(), outcome);
+    }
+}
+
+#[test]
+fn weeks_begin_on_thursday_or_with_four_days_of_offset_on_monday() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for (days, weekday) in [(0, 3), (4, 0)] {
+        let start = ran(&job("weekly").once_per(7 * DAY).offset(days * DAY), &mut conn).period.unwrap().start;
+        let seconds = start.duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let query = format!("SELECT CAST(WEEKDAY('1970-01-01' + INTERVAL {seconds} SECOND) AS SIGNED) AS number");
+        assert_eq!(number(&mut conn, &query), Some(weekday));
     }
 }
 
@@ -57,22 +152,25 @@ fn the_tolerance_is_a_tenth_of_the_period_and_at_most_ten_seconds() {
         ran(&job, &mut conn);
         set_clock(&mut conn, period - tolerance - SECOND / 1000);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(period)));
+        // Only a job that is due tries to get its lock.
+        let _held = hold_elsewhere(job.name().as_str());
         set_clock(&mut conn, period - tolerance);
-        ran(&job, &mut conn);
-        set_clock(&mut conn, period);
-        assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(2 * period)));
+        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
     }
 }
 
-/// 04:00 in Berlin is 03:00 UTC in winter and 02:00 UTC in summer.
+/// In summer, 04:00 in Berlin is 02:00 UTC, and midnight in London is 23:00 UTC.
 #[test]
-fn a_timer_in_local_time_runs_daily_across_summer_time_if_the_offset_is_the_earlier_time() {
+fn a_timer_in_local_time_runs_daily_across_summer_time_if_the_offset_is_its_utc_time_in_summer() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), nightly());
-    for (day, zone) in (0..).zip([1, 1, 2, 2, 1, 1]) {
-        conn.batch_execute(&format!("SET time_zone = '+0{zone}:00'")).unwrap();
-        set_clock(&mut conn, day * DAY + (4 - zone) * HOUR);
-        assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(day * DAY + 2 * HOUR));
+    let mut conn = database.connect();
+    for (local, winter_zone, offset) in [(4, 1, 2 * HOUR), (24, 0, 23 * HOUR)] {
+        let job = nightly().offset(offset);
+        for (day, zone) in (0..).zip([0, 0, 1, 1, 0, 0].map(|summer| winter_zone + summer)) {
+            conn.batch_execute(&format!("SET time_zone = '+0{zone}:00'")).unwrap();
+            set_clock(&mut conn, day * DAY + (local - zone) * HOUR);
+            assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(day * DAY + offset));
+        }
     }
 }
 
@@ -93,7 +191,7 @@ fn the_period_in_the_ledger_is_the_one_that_the_closure_was_told() {
     let (mut conn, job) = (database.connect(), job("short").once_per(SECOND / 1000));
     for _ in 0..30 {
         if let JobOutcome::Ran(period) = job.run_with(&mut conn, |_, run| Ok::<_, JobError>(run.period)).unwrap() {
-            assert!(period.unwrap().contains(&(database.status(&job).started + SECOND / 10_000)));
+            assert!(period.unwrap().contains(&database.status(&job).started));
         }
     }
 }

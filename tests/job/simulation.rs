@@ -1,15 +1,19 @@
-//! Three hosts run a nightly job for 90 days, with skewed clocks, outages, failures and killed runs. `JOB_SEED` chooses another history.
+//! A nightly job runs for 90 days in two databases, on blocking and async hosts, with skewed clocks, outages, failures, killed runs,
+//! backfills and changes of its offset. `JOB_SEED` chooses another history.
 
-use std::{env, sync::Mutex, thread, time::Duration};
+use std::{
+    env, thread,
+    time::{Duration, Instant},
+};
 
-use diesel::result::Error::NotFound;
-use diesel_named_lock::job::{JobOutcome, JobRun, SingletonJob};
+use diesel::{QueryResult, result::Error::NotFound};
+use diesel_named_lock::job::{JobError, JobOutcome, JobRun, SingletonJob};
 use fastrand::Rng;
 use testkit::{backend::DbConnection, world::*};
 
-use crate::database::*;
+use crate::{database::*, monitor::alarms};
 
-const MAX_ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum End {
@@ -18,75 +22,151 @@ enum End {
     Killed,
 }
 
-struct Simulation {
-    database: Database,
-    job: SingletonJob,
-    /// The runs of the current day.
-    runs: Mutex<Vec<(JobRun, End)>>,
+enum Host {
+    Blocking(DbConnection),
+    #[cfg(feature = "async")]
+    Async(testkit::backend::AsyncDbConnection, tokio::runtime::Runtime),
 }
 
-impl Simulation {
-    /// A host's timer fires when the server's clock shows `at`. If the job runs, it ends with `end`.
-    fn fire(&self, conn: &mut DbConnection, at: Duration, end: End) {
-        set_clock(conn, at);
-        let mut ended = None;
-        let outcome = self.job.run_with(conn, |conn, run| {
-            self.runs.lock().unwrap().push((run, end));
-            ended = Some(end);
-            if end == End::Killed {
-                let session = id(conn);
-                kill(session);
-                wait_until("the lock to be lost", || holder(self.job.name().as_str()) != Some(session));
+impl Host {
+    fn connect(database: &Database, number: usize) -> Self {
+        match number {
+            #[cfg(feature = "async")]
+            0 => {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                Self::Async(runtime.block_on(testkit::nonblocking::polling::connect_to(&database.tcp_url())), runtime)
             }
-            if end == End::Failure { Err(NotFound) } else { Ok(()) }
-        });
-        match (ended, outcome) {
-            (Some(End::Killed), Err(_)) => *conn = self.database.connect(),
-            (Some(End::Success), Ok(JobOutcome::Ran(()))) | (Some(End::Failure), Err(NotFound)) => {}
-            (None, Ok(JobOutcome::Busy(_) | JobOutcome::NotDue { .. })) => {}
-            unexpected => panic!("{unexpected:?}"),
+            _ => Self::Blocking(database.connect()),
         }
     }
 
-    /// The hosts that are up fire together, each up to 9 seconds early or late. Returns the end that a run must have, if any host is up.
-    fn tick(&self, hosts: &mut [DbConnection], at: Duration, random: &mut Rng) -> Option<End> {
-        let end = random.choice([End::Success, End::Success, End::Failure, End::Killed]).unwrap();
-        let up = random.usize(0..=hosts.len());
-        random.shuffle(hosts);
-        thread::scope(|scope| {
-            for conn in &mut hosts[..up] {
-                let at = at - 9 * SECOND + Duration::from_millis(random.u64(0..=18_000));
-                scope.spawn(move || self.fire(conn, at, end));
+    fn run(
+        &mut self,
+        job: &SingletonJob,
+        at: Duration,
+        work: impl FnOnce(JobRun) -> QueryResult<()> + Send,
+    ) -> QueryResult<JobOutcome<()>> {
+        match self {
+            Self::Blocking(conn) => {
+                set_clock(conn, at);
+                job.run_with(conn, |_, run| work(run))
             }
+            #[cfg(feature = "async")]
+            Self::Async(conn, runtime) => runtime.block_on(async {
+                diesel_async::SimpleAsyncConnection::batch_execute(conn, &clock_at(at)).await?;
+                let job = diesel_named_lock::nonblocking::job::SingletonJob::from(job.clone());
+                job.run_with(conn, async move |_, run| work(run)).await
+            }),
+        }
+    }
+
+    /// The host's timer fires when the server's clock shows `at`. If the job runs, it ends with `end`.
+    fn fire(&mut self, database: &Database, job: &SingletonJob, at: Duration, end: End) -> Option<JobRun> {
+        let (fired, mut ran) = (Instant::now(), None);
+        let outcome = self.run(job, at, |run| {
+            assert!(run.period.iter().all(|period| period.start <= time(at + fired.elapsed())), "early: {run:?}");
+            ran = Some(run);
+            if end == End::Killed {
+                let lock = job.lock_name_on(&mut database.connect())?;
+                let session = holder(lock.as_str()).unwrap();
+                kill(session);
+                wait_until("the lock to be lost", || holder(lock.as_str()) != Some(session));
+            }
+            if end == End::Failure { Err(NotFound) } else { Ok(()) }
         });
-        (up > 0).then_some(end)
+        match (ran.as_ref().map(|_| end), outcome) {
+            (Some(End::Killed), Err(_)) => *self = Self::connect(database, matches!(self, Self::Blocking(_)).into()),
+            (Some(End::Success), Ok(JobOutcome::Ran(()))) | (Some(End::Failure), Err(NotFound)) => {}
+            (None, Ok(JobOutcome::Busy(_) | JobOutcome::NotDue { .. })) => {}
+            (None, Err(error)) => assert!(matches!(error.into(), JobError::GivenUp { .. })),
+            unexpected => panic!("{unexpected:?}"),
+        }
+        ran
+    }
+}
+
+struct Site {
+    hosts: [Host; 3],
+    database: Database,
+    random: Rng,
+}
+
+impl Site {
+    /// The hosts that are up fire together, some early and some late. Unless all are down, returns their runs and how these had to end.
+    fn tick(&mut self, job: &SingletonJob, at: Duration) -> Option<(Vec<JobRun>, End)> {
+        let Self { hosts, database, random } = self;
+        let end = random.choice([End::Success, End::Success, End::Failure, End::Killed]).unwrap();
+        let (database, up) = (&*database, random.usize(0..=hosts.len()));
+        random.shuffle(hosts);
+        let runs = thread::scope(|scope| {
+            let threads = Vec::from_iter(hosts[..up].iter_mut().map(|host| {
+                // An early host waits in real time, so it is only a little early.
+                let at = if random.bool() { at - SECOND / 20 } else { at + random.u32(0..10) * SECOND };
+                scope.spawn(move || host.fire(database, job, at, end))
+            }));
+            threads.into_iter().filter_map(|thread| thread.join().unwrap()).collect()
+        });
+        (up > 0).then_some((runs, end))
+    }
+
+    /// Returns the alarm that the key must raise.
+    fn backfill(&mut self, job: &SingletonJob, at: Duration) -> Option<String> {
+        let key = format!("{:08}", at.as_secs());
+        let job = job.clone().once_for(&key).max_attempts(1);
+        let job = if self.random.bool() { job.lock_per_key() } else { job };
+        let (runs, end) = self.tick(&job, at)?;
+        assert_eq!(runs.len(), 1);
+        (end != End::Success).then(|| format!("key {key} was given up"))
+    }
+}
+
+fn simulate(job: &SingletonJob, seed: u64) {
+    let database = database_with_ledger();
+    let mut monitor = database.connect();
+    let mut site = Site {
+        hosts: [0, 1, 2].map(|number| Host::connect(&database, number)),
+        database,
+        random: Rng::with_seed(seed),
+    };
+    let nightly = job.clone().once_per(DAY).retry_backoff(5 * MINUTE, HOUR).max_attempts(MAX_ATTEMPTS as u32);
+    let (mut offset, mut total, mut failures, mut is_given_up, mut lost_keys) = (2 * HOUR, 0, 0, false, Vec::new());
+    for day in 1..=90 {
+        let mut ends = Vec::new();
+        for after in [Duration::ZERO, HOUR, 12 * HOUR, DAY - MINUTE] {
+            if after == 12 * HOUR && site.random.u8(..5) == 0 {
+                offset = site.random.u32(0..6) * HOUR;
+            }
+            let start = day * DAY + offset;
+            if total > 0 && site.random.u8(..10) == 0 {
+                lost_keys.extend(site.backfill(job, start + after));
+            }
+            let Some((runs, end)) = site.tick(&nightly.clone().offset(offset), start + after) else { continue };
+            let is_due = !ends.contains(&End::Success) && ends.len() < MAX_ATTEMPTS;
+            let expected = is_due.then(|| (Some(time(start)..time(start + DAY)), ends.len() as u64 + 1));
+            assert_eq!(
+                Vec::from_iter(runs.into_iter().map(|run| (run.period, run.attempt))),
+                expected.as_slice(),
+                "day {day}"
+            );
+            if is_due {
+                ends.push(end);
+                total += 1;
+                failures = if end == End::Success { 0 } else { failures + 1 };
+                is_given_up = end != End::Success && ends.len() == MAX_ATTEMPTS;
+            }
+        }
+        let recorded = job.status(&mut monitor).unwrap().map(|status| (status.runs, status.failures));
+        assert_eq!(recorded.unwrap_or_default(), (total, failures), "day {day}");
+        let raised = alarms(&mut monitor, job, DAY).unwrap().into_iter().filter(|alarm| alarm.contains("given up"));
+        let expected =
+            lost_keys.iter().map(String::as_str).chain(is_given_up.then_some("its last period was given up"));
+        assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected), "day {day}");
     }
 }
 
 #[test]
-fn in_ninety_days_no_period_is_skipped_and_none_succeeds_twice() {
-    let mut random = Rng::with_seed(env::var("JOB_SEED").map_or(1, |seed| seed.parse().expect("a number")));
-    let job = job("nightly").once_per(DAY).offset(2 * HOUR).retry_backoff(5 * MINUTE, HOUR);
-    let job = job.max_attempts(MAX_ATTEMPTS as u32);
-    let simulation = Simulation { database: database_with_ledger(), job, runs: Mutex::default() };
-    let mut hosts = [(); 3].map(|()| simulation.database.connect());
-    let (mut total, mut failures) = (0, 0);
-    for day in 0..90 {
-        let start = day * DAY + 2 * HOUR;
-        let mut expected = Vec::new();
-        for after in [Duration::ZERO, HOUR, 7 * HOUR, DAY - MINUTE] {
-            let end = simulation.tick(&mut hosts, start + after, &mut random);
-            let is_due = !expected.contains(&End::Success) && expected.len() < MAX_ATTEMPTS;
-            expected.extend(end.filter(|_| is_due));
-        }
-        let runs = simulation.runs.lock().unwrap().split_off(0);
-        assert_eq!(Vec::from_iter(runs.iter().map(|run| run.1)), expected, "day {day}");
-        for (attempt, (run, end)) in (1..).zip(runs) {
-            assert_eq!((run.period, run.attempt), (Some(time(start)..time(start + DAY)), attempt), "day {day}");
-            total += 1;
-            failures = if end == End::Success { 0 } else { failures + 1 };
-        }
-        let recorded = simulation.job.status(&mut hosts[0]).unwrap().map(|status| (status.runs, status.failures));
-        assert_eq!(recorded.unwrap_or_default(), (total, failures), "day {day}");
-    }
+fn in_ninety_days_each_period_runs_once_and_never_early_and_all_that_is_given_up_raises_the_monitor() {
+    let seed: u64 = env::var("JOB_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    let job = &job("nightly").per_database().fail_if_given_up();
+    thread::scope(|scope| drop([seed, !seed].map(|seed| scope.spawn(move || simulate(job, seed)))));
 }

@@ -46,14 +46,26 @@ pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
 /// Returns the exit status and the line for a monitor.
 async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
-    let last = SingletonJob::new(name)?.status(&mut conn).await?;
-    let Some((success, failures)) = last.and_then(|last| Some((last.last_success?, last.failures))) else {
-        return Ok((exit_status::CRITICAL, format!("CRITICAL: job `{name}` has no recorded success")));
+    let job = SingletonJob::new(name)?;
+    let last = job.status(&mut conn).await?;
+    let now = server_time(&mut conn).await.map_err(Failure::unavailable)?;
+    let (is_recent, success) = match last.as_ref().and_then(|last| Some((last.last_success?, last.failures))) {
+        Some((success, failures)) => {
+            let age = now.duration_since(success).unwrap_or_default();
+            let rounded = format_duration(Duration::from_secs(age.as_secs()));
+            (age <= limit, format!("last succeeded {rounded} ago; failures since: {failures}"))
+        }
+        None => (false, "has no recorded success".to_owned()),
     };
-    let age = server_time(&mut conn).await.map_err(Failure::unavailable)?.duration_since(success).unwrap_or_default();
-    let (status, word) = if age <= limit { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
-    let age = format_duration(Duration::from_secs(age.as_secs()));
-    Ok((status, format!("{word}: job `{name}` last succeeded {age} ago; failures since: {failures}")))
+    let run = if last.is_some_and(|last| last.given_up) { "; its last run was given up" } else { "" };
+    let keys = match &job.given_up_keys(&mut conn).await?[..] {
+        [] => String::new(),
+        [key] => format!("; key {key:?} was given up"),
+        [key, more @ ..] => format!("; key {key:?} and {} more were given up", more.len()),
+    };
+    let is_ok = is_recent && run.is_empty() && keys.is_empty();
+    let (status, word) = if is_ok { (exit_status::OK, "OK") } else { (exit_status::CRITICAL, "CRITICAL") };
+    Ok((status, format!("{word}: job `{name}` {success}{run}{keys}")))
 }
 
 /// Returns the state's name, the end of the run, and its error.
@@ -85,11 +97,13 @@ fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
         "connection_id": status.connection_id.get(),
         "last_success": status.last_success.map(time),
         "failures": status.failures,
+        "given_up": status.given_up,
     })
 }
 
 fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
     let (state, ended, error) = describe(&status.state);
+    let given_up = if status.given_up { " (given up)" } else { "" };
     [
         job.clone(),
         key.clone().unwrap_or_default(),
@@ -97,7 +111,7 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
         time(status.started),
         ended.map_or_else(String::new, |ended| took(status.started, ended)),
         format!("process {} on {}, connection {}", status.process_id, status.host, status.connection_id),
-        error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))),
+        error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))) + given_up,
     ]
 }
 

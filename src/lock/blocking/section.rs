@@ -91,7 +91,7 @@ fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
 
 impl<P: Connection> HeldLock<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
-        let value = work(self.guarded.0.outer());
+        let value = work(self.outer());
         self.finish(value).1
     }
 
@@ -108,6 +108,10 @@ impl<P: Connection> HeldLock<P> {
 
     pub(crate) fn conn(&mut self) -> &mut P::Target {
         self.guarded.0.connection()
+    }
+
+    pub(crate) fn outer(&mut self) -> &mut P::Outer {
+        self.guarded.0.outer()
     }
 
     pub(crate) fn locks(&self) -> &Names {

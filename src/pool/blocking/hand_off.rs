@@ -234,7 +234,12 @@ where
         match member.wait(Some(Instant::now() + pause)) {
             Some(true) => return None,
             Some(false) => {
-                let lost = NamedLockError::Lost { name: name.clone(), connection_id: *session, source: None };
+                let lost = NamedLockError::Lost {
+                    name: name.clone(),
+                    connection_id: *session,
+                    source: None,
+                    idle_limit: None,
+                };
                 warn!(target: TARGET, connection = session.get(); "{lost}");
                 return Some(lost);
             }

@@ -1,0 +1,174 @@
+//! Decides under the job's lock whether a run is due, and records its start.
+
+use std::time::{Duration, SystemTime};
+
+use super::{
+    due::Verdict,
+    error::JobError,
+    ledger,
+    marks::Marks,
+    outcome::JobRun,
+    period::Periods,
+    protocol::Skip,
+    row::Row,
+    singleton::SingletonJob,
+    snapshot::Snapshot,
+    sql::{self, Rows, Start, Values},
+};
+use crate::{
+    driver::{Driver, retry::UNKNOWN_COLUMN},
+    section::outcome::Section,
+};
+
+/// The longest pause in the wait for a period. It is well below the shortest idle limit.
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// For this long, a run of an older release that no key's row repeats is taken for a period's. It may also be that of a removed key.
+const MAX_AGE_OF_OLD_PERIOD: Duration = Duration::from_secs(32 * 86_400);
+
+/// A run whose start is in the ledger.
+pub(super) struct Started {
+    pub(super) run: JobRun,
+    pub(super) is_upgraded: bool,
+    pub(super) is_in_job_row: bool,
+}
+
+impl SingletonJob {
+    /// Records the start of a run, if one is due. Call it under the job's lock, with the result of the precheck.
+    pub(super) async fn start<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
+        // The start is dated to the decision, because the next period may have begun by the time it is written.
+        let (snapshot, at) = match self.policy.periods() {
+            Some(periods) => self
+                .wait_for_period::<D, C>(conn, autocommits, periods)
+                .await
+                .map(|(snapshot, at)| (snapshot, Some(at)))?,
+            None => (self.read_if_due::<D, C>(conn, autocommits).await?, None),
+        };
+        let is_in_job_row = self.depends_on_job_row() || !self.has_periods::<D, C>(conn, &snapshot).await?;
+        let values = self.values(&snapshot, is_in_job_row);
+        let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
+        let run = JobRun { period, key: self.key.clone(), attempt: values[usize::from(self.key.is_some())].attempt };
+        let rows = Rows { with_job_row: is_in_job_row, ..self.rows() };
+        let is_upgraded = snapshot.rows().all(Row::is_upgraded);
+        let mut start = Start { at, host: ledger::host(), is_upgraded, values };
+        while let Err(failed) = ledger::write::<D, C>(conn, &sql::start(rows, &start), snapshot.autocommits()).await {
+            // Without a row, the format of the table was unknown. The old columns are enough unless an option needs more.
+            if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
+                return Err(self.unwritable(failed).into());
+            }
+            start.is_upgraded = false;
+        }
+        Ok(Started { run, is_upgraded: start.is_upgraded, is_in_job_row })
+    }
+
+    /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure has run.
+    pub(super) fn started(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
+        let started = section.value?;
+        section.error.map_or(Ok(started), |error| Err(self.interrupted(error.into()).into()))
+    }
+
+    /// Returns the rows and the server's time, once the period that is due has begun.
+    async fn wait_for_period<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        autocommits: bool,
+        periods: Periods,
+    ) -> Result<(Snapshot, SystemTime), Skip> {
+        let mut last = None;
+        loop {
+            let snapshot = self.read_if_due::<D, C>(conn, autocommits).await?;
+            let clock = match snapshot.reader() {
+                Some(reader) => reader.now.0,
+                None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.interrupted(error))?,
+            };
+            // `SET timestamp` stops the clock of a session. The pauses count instead, or the wait would never end.
+            let now = last.filter(|&(last_clock, _)| last_clock == clock).map_or(clock, |(_, after_pause)| after_pause);
+            let pause = periods.at(clock).start.duration_since(now).unwrap_or_default().min(MAX_PAUSE);
+            if pause.is_zero() {
+                return Ok((snapshot, now));
+            }
+            D::pause(pause).await;
+            last = Some((clock, now + pause));
+        }
+    }
+
+    async fn read_if_due<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Snapshot, Skip> {
+        ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.unusable(failed))?;
+        let mut snapshot = self.read::<D, C>(conn).await?;
+        if self.may_run_under_other_lock(&snapshot) {
+            self.skip_if_running::<D, C>(conn).await?;
+            // That run may have ended since the first read.
+            snapshot = self.read::<D, C>(conn).await?;
+        }
+        let Verdict::NotDue(next) = self.verdict(&snapshot) else { return Ok(snapshot) };
+        let ended = match snapshot.rows().any(Row::is_in_future) {
+            true => ledger::write::<D, C>(conn, &sql::count_from_now(self.rows()), false).await.map(drop),
+            false => ledger::end_read::<D, C>(conn, snapshot.autocommits()).await,
+        };
+        ended.map_err(|failed| self.unusable(failed))?;
+        Err(self.not_due(&snapshot, next))
+    }
+
+    /// Whether this key or period was started by a machine that differs in `lock_per_key` or `per_database`, and has not ended.
+    fn may_run_under_other_lock(&self, snapshot: &Snapshot) -> bool {
+        let open = self.own_row(snapshot).filter(|row| self.rows().key.is_some() && !row.has_ended());
+        open.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
+    }
+
+    async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
+        let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
+        match &snapshot.job {
+            _ if snapshot.has_periods() => Ok(true),
+            Some(row) if row.is_upgraded() && row.marks().is_none() && is_recent(row) => {
+                ledger::has_no_key::<D, C>(conn, row).await.map_err(|failed| self.unusable(failed))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns the values for the job's row, and for that of the key or the period.
+    fn values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
+        // Unless a key's row names its lock, older releases take the run for abandoned if the job's row does not show it.
+        let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
+        let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
+        let after = |row: Option<&Row>, can_give_up: bool| {
+            let attempt =
+                row.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past()?))).unwrap_or(1);
+            let (succeeded, failures) =
+                row.map(|row| row.corrections(self.abandoned(snapshot, row))).unwrap_or_default();
+            let marks = Marks {
+                is_for_key: self.key.is_some(),
+                is_for_period: self.policy.period.is_some(),
+                is_last_if_failed: can_give_up && self.policy.is_last_if_failed(attempt),
+                is_last_if_abandoned: can_give_up && self.policy.is_last(attempt),
+            };
+            Values {
+                runs: next_run(row),
+                attempt,
+                succeeded,
+                failures,
+                key_lock: lock.as_ref().map(ToString::to_string),
+                marks,
+            }
+        };
+        let Some(periods) = self.policy.periods() else {
+            return [after(snapshot.job.as_ref(), self.depends_on_job_row()), after(snapshot.key.as_ref(), true)];
+        };
+        // Either row may be outdated, so both get all values.
+        let last = snapshot.last_period().map(|row| row.status(false));
+        let values = Values {
+            runs: next_run(snapshot.job.as_ref()),
+            succeeded: last.as_ref().and_then(|last| last.last_success),
+            failures: Some(last.map_or(0, |last| last.failures)),
+            ..after(snapshot.last_period(), true)
+        };
+        [values.clone(), Values { key_lock: Some(periods.encode()), ..values }]
+    }
+
+    /// Counts the abandoned runs that this start replaces. The job's row may show another key that is still running under its own lock.
+    /// Such a run counts only when its key is started again.
+    fn abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
+        let has_key_lock = |row: &Row| row.lock().is_some_and(|lock| lock != self.job_lock());
+        u64::from(!row.has_ended() && !has_key_lock(row)) + u64::from(snapshot.key.as_ref().is_some_and(has_key_lock))
+    }
+}

@@ -1,0 +1,82 @@
+//! The same job in several databases of one server.
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::{
+    LockName, NamedLockExt,
+    job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger},
+};
+use testkit::world::*;
+
+use crate::{cost::counted, database::*};
+
+fn jobs() -> [SingletonJob; 3] {
+    let job = || job("tenant");
+    [job().once_per(SingletonJob::MAX_INTERVAL), job().once_for(1), job().once_for(1).lock_per_key()]
+}
+
+#[test]
+fn a_run_keeps_only_its_own_database_busy() {
+    for job in jobs().into_iter().chain([job("plain"), job("interval").at_most_every(DAY)]) {
+        let (production, staging, job) = (database_with_ledger(), database_with_ledger(), job.per_database());
+        let mut conn = production.connect();
+        during(&job, &production, || {
+            assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_)))), "{job:?}");
+            assert!(holder(job.lock_name_on(&mut conn).unwrap().as_str()).is_some());
+            assert!(read_ledger(&mut conn).unwrap().iter().all(|entry| entry.status.state == JobState::Running));
+            conn.batch_execute(&format!("USE {}", staging.name)).unwrap();
+            ran(&job, &mut conn);
+        });
+    }
+}
+
+/// Every later release must use the same names.
+#[test]
+fn the_names_of_the_locks_are_fixed() {
+    let (database, job) = (database(), SingletonJob::new("report").unwrap());
+    let name = |job: &SingletonJob| job.lock_name_on(&mut database.connect()).unwrap();
+    assert_eq!(name(&job), "report");
+    let (job, shared) = (job.per_database(), LockName::hashed(&format!("report\0\0{}", database.name)));
+    assert_eq!(name(&job), shared);
+    assert_eq!(name(&job.once_for(7).lock_per_key()), LockName::hashed(&format!("{shared}\0{}", 7)));
+}
+
+#[test]
+fn each_killed_run_counts_once_and_a_job_that_is_not_due_costs_no_more() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for job in jobs().map(SingletonJob::per_database) {
+        for failures in 1..=2 {
+            abandon(&job, &database);
+            let whole = SingletonJob::new(job.name()).unwrap();
+            assert_eq!([&job, &whole].map(|job| database.status(job).failures), [failures; 2]);
+        }
+        ran(&job, &mut conn);
+        assert_eq!(counted(&mut conn, |conn| assert!(matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. })))), 3);
+    }
+}
+
+#[test]
+fn a_run_that_has_started_is_not_taken_for_abandoned_across_the_switch() {
+    let database = database_with_ledger();
+    for first in [0, 1] {
+        for both in jobs().map(|job| [job.clone(), job.per_database()]) {
+            let other = || run(&both[1 - first], &mut database.connect());
+            during(&both[first], &database, || assert!(matches!(other(), Ok(JobOutcome::Busy(_))), "{both:?}"));
+            assert!(matches!(other(), Ok(JobOutcome::NotDue { .. })));
+        }
+    }
+}
+
+#[test]
+fn a_machine_that_switches_as_the_guide_says_holds_both_locks() {
+    let database = database_with_ledger();
+    for (old, job) in jobs().map(|job| (job.lock_name(), job.per_database())) {
+        let outcome = database.connect().try_with_named_lock(job.lock_name(), |conn| {
+            job.run(conn, |conn| {
+                assert_eq!([old, job.lock_name_on(conn)?].map(|lock| holder(lock.as_str())), [Some(id(conn)); 2]);
+                Ok::<_, JobError>(())
+            })
+        });
+        assert_eq!(outcome.unwrap(), Some(RAN));
+    }
+}

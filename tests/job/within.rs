@@ -1,0 +1,54 @@
+//! Jobs whose closure gets a value around the connection.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use diesel_named_lock::{
+    NamedLockError,
+    job::{JobError, JobOutcome, JobState, SingletonJob},
+};
+use testkit::{backend::DbConnection, world::*};
+
+use crate::database::*;
+
+struct Shop {
+    conn: DbConnection,
+    spare: DbConnection,
+}
+
+fn shop(database: &Database) -> Shop {
+    Shop { conn: database.connect(), spare: database.connect() }
+}
+
+fn within(job: &SingletonJob, shop: &mut Shop, work: impl FnOnce(&mut Shop)) -> Result<JobOutcome<()>, JobError> {
+    let work = |shop: &mut Shop| {
+        work(shop);
+        Ok(())
+    };
+    job.run_within(shop, |shop| &mut shop.conn, work)
+}
+
+#[test]
+fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
+    let database = database_with_ledger();
+    for (job, again) in [(job("plain"), RAN), (job("key").once_for(1).lock_per_key(), NEVER_AGAIN)] {
+        let outcome = within(&job, &mut shop(&database), |own| {
+            assert_eq!(holder(job.lock_name().as_str()), Some(id(&mut own.conn)));
+            assert!(matches!(within(&job, &mut shop(&database), |_| {}), Ok(JobOutcome::Busy(Some(_)))));
+        });
+        assert_eq!([outcome.unwrap(), within(&job, &mut shop(&database), |_| {}).unwrap()], [RAN, again]);
+    }
+}
+
+#[test]
+fn a_panic_an_open_transaction_and_a_swapped_connection_are_no_success_and_free_the_lock() {
+    let (database, job) = (database_with_ledger(), job("within").once_for(1));
+    let mut shop = shop(&database);
+    catch_unwind(AssertUnwindSafe(|| within(&job, &mut shop, |_| panic!("no paper")))).unwrap_err();
+    assert!(matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: no paper"));
+    let open = within(&job, &mut shop, |shop| begin(&mut shop.conn).unwrap());
+    assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
+    let swapped = within(&job, &mut shop, |shop| std::mem::swap(&mut shop.conn, &mut shop.spare));
+    assert!(matches!(swapped, Err(JobError::Lock(NamedLockError::ConnectionSwapped { .. }))), "{swapped:?}");
+    assert_free_soon(job.name().as_str());
+    assert_eq!(database.health(&job), (None, 3));
+}
