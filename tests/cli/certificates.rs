@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use test_server::{Product, Server};
 use testkit::program::Finished;
 
-use crate::{option_files::port, stage::*};
+use crate::stage::*;
 
 /// No certificate is for the server's name. That of version 1 is made as in MariaDB's manual.
 const OPENSSL: &str = "set -e

@@ -3,7 +3,6 @@
 use std::fs;
 
 use testkit::{program::Finished, world::server};
-use url::Url;
 
 use crate::{
     login::{IN_URL, PASSWORD, account, url_of},
@@ -32,7 +31,7 @@ fn as_editors_save(text: &str) -> [Vec<u8>; 7] {
 #[test]
 fn each_file_works_as_editors_save_it() {
     let (user, tcp) = (account(""), server().tcp_url());
-    let port = Url::parse(tcp).unwrap().port().unwrap();
+    let port = port(server());
     let options = format!(
         "[client]\n# café\nhost = 127.0.0.1\nport={port} # it's a comment\n  user={user}\ncompress\npassword = \"{PASSWORD}\"\n\
          [mysqldump]\nuser=other\n"
@@ -57,7 +56,7 @@ fn each_file_works_as_editors_save_it() {
 fn an_option_file_supplies_what_the_url_leaves_out() {
     let (user, folder) = (account(""), tempfile::tempdir().unwrap());
     fs::write(folder.path().join("a.cnf"), format!("[client]\nloose-password='{PASSWORD}'\n[mysqld]")).unwrap();
-    let (folder, (_, socket)) = (folder.path().display(), server().url().split_once("unix_socket=").unwrap());
+    let (folder, socket) = (folder.path().display(), socket(server()));
     for (url, options) in [
         (&*url_of(&user, server().tcp_url()), format!("user=other\nport=1\nsocket=/none\n!include {folder}/a.cnf")),
         ("", format!("password=old\n!includedir {folder}\nuser={user}\nsocket={socket}")),

@@ -17,6 +17,7 @@ mod listing;
 mod login;
 mod manual;
 mod option_files;
+mod outages;
 mod output;
 mod quorum;
 mod recipes;

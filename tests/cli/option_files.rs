@@ -3,18 +3,12 @@
 use std::fs;
 
 use diesel::connection::SimpleConnection;
-use test_server::Server;
 use testkit::{program::Finished, world::*};
-use url::Url;
 
 use crate::{
     login::{PASSWORD, account},
     stage::*,
 };
-
-pub fn port(server: &Server) -> u16 {
-    Url::parse(server.tcp_url()).unwrap().port().unwrap()
-}
 
 /// Runs `line` with `$FILE` as the option for this file. The default socket is that of the test server.
 fn with_file(line: &str, content: &str) -> Finished {

@@ -1,5 +1,7 @@
 //! `run --once-per` and `--once-for`, and what `jobs` shows of them.
 
+use std::time::{Duration, SystemTime};
+
 use diesel::connection::SimpleConnection;
 use serde_json::{Value, json};
 use testkit::{
@@ -11,21 +13,21 @@ use testkit::{
 use crate::stage::*;
 
 /// A job with the name of its database.
-struct Job(Database);
+pub struct Job(pub Database);
 
 impl Job {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let database = database();
-        init(&database, &["--jobs"]);
+        init(&database, &[]);
         Self(database)
     }
 
-    fn start(&self, action: &str, arguments: &str) -> Program {
+    pub fn start(&self, action: &str, arguments: &str) -> Program {
         let line = format!("exec named-lock {action} {} {arguments}", self.0.name);
         Program::start(shell(&line).env("DATABASE_URL", &self.0.url))
     }
 
-    fn start_running(&self, options: &str) -> Program {
+    pub fn start_running(&self, options: &str) -> Program {
         let program = self.start("run", &format!("{options} -c 'echo ready; cat'"));
         program.stdout.wait_for("ready");
         program
@@ -33,7 +35,7 @@ impl Job {
 
     /// Returns the standard error.
     #[track_caller]
-    fn assert_run(&self, arguments: &str, status: i32, stdout: &str) -> String {
+    pub fn assert_run(&self, arguments: &str, status: i32, stdout: &str) -> String {
         let ran = self.start("run", arguments).finish();
         assert_eq!((ran.status, ran.stdout.trim()), (status, stdout), "{}", ran.stderr);
         ran.stderr
@@ -95,6 +97,7 @@ fn a_failure_is_retried_after_the_backoff_and_up_to_the_maximum() {
         job.let_hours_pass(1);
         job.assert_run(&line, 3, "2");
         job.let_hours_pass(100);
+        assert_one_sentence(&job.assert_run(&line.replace("-E0", "--done-exit-code 0"), 75, ""), "given up");
         job.assert_run(&line, skipped, "");
     }
 }
@@ -115,7 +118,7 @@ fn each_end_of_a_run_is_listed_with_host_and_exit_status() {
     kill(holder(&job.0.name).unwrap());
     assert_eq!(lost.status(), 76);
     let stderr = lost.finish().stderr;
-    assert!(stderr.contains("was lost") && !stderr.contains("manager"), "{stderr}");
+    assert!(stderr.contains(&format!("`{}` was lost", job.0.name)) && !stderr.contains("manager"), "{stderr}");
     assert_eq!(job.last_run(&keys), json!(["abandoned", null, 3]));
 
     job.assert_run("--once-per 1d true", 0, "");
@@ -151,6 +154,10 @@ fn wrong_options_of_a_job_are_refused_before_the_server_is_asked() {
         "--once-for a --offset 1h",
         "--once-for a --max-attempts 0",
         "--retry-backoff 1m",
+        "--done-exit-code 0",
+        "--per-database",
+        "--once-per 1d --per-database --fenced",
+        "--once-per 1d --per-database -x",
         "--shared --offset 1h",
         "--shared --max-attempts 2",
         "--shared --lock-per-key",
@@ -158,4 +165,55 @@ fn wrong_options_of_a_job_are_refused_before_the_server_is_asked() {
         let refused = finish(shell(&format!("named-lock run --url mysql://127.0.0.1:1 {options} x true")));
         assert_eq!(refused.status, 64, "{options}: {}", refused.stderr);
     }
+}
+
+#[test]
+fn a_job_that_waits_in_vain_for_a_reader_uses_no_attempt() {
+    let (job, line) = (Job::new(), "--once-per 100y --max-attempts 1 printenv NAMED_LOCK_ATTEMPT");
+    let mut reader = job.start_running("-s");
+    for wait in ["-n", "-w 0.1"] {
+        job.assert_run(&format!("{wait} {line}"), 75, "");
+    }
+    reader.finish();
+    job.assert_run(line, 0, "1");
+}
+
+#[test]
+fn a_script_can_tell_done_from_failed_and_from_still_running() {
+    for once in ["--once-for v2", "--once-per 100y"] {
+        let (job, line) = (Job::new(), format!("{once} -w 0.1 --retry-backoff 1h --done-exit-code 0 echo ran"));
+        job.assert_run(&format!("{once} false"), 1, "");
+        job.assert_run(&line, 75, "");
+        let mut running = job.start_running(once);
+        job.assert_run(&line, 75, "");
+        running.finish();
+        assert_eq!(job.assert_run(&line, 0, ""), "");
+        job.assert_run(&format!("{once} -E0 --done-exit-code 9 echo ran"), 9, "");
+    }
+}
+
+#[test]
+fn a_period_of_months_or_years_gets_a_warning() {
+    for period in ["1month", "5M", "1y"] {
+        assert_one_sentence(&Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "--once-for");
+    }
+    assert_eq!(Job::new().assert_run("--once-per 30d echo ran", 0, "ran"), "");
+}
+
+#[test]
+fn a_job_runs_in_two_databases_at_once_if_its_lock_is_per_database() {
+    let (job, staging, options) = (Job::new(), Job::new(), "-n --once-per 100y --per-database");
+    let mut running = job.start_running(options);
+    job.assert_run(&format!("{options} echo ran"), 75, "");
+    job.assert_run(&format!("{options} --url '{}' echo ran", staging.0.url), 0, "ran");
+    assert_eq!(running.finish().status, 0);
+}
+
+#[test]
+fn an_early_call_waits_for_its_period() {
+    let job = Job::new();
+    let boundary = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 3;
+    let script = format!("test $(date +%s) -ge {boundary} && echo $NAMED_LOCK_PERIOD");
+    let period = humantime::format_rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(boundary)).to_string();
+    job.assert_run(&format!("-n --once-per 1d --offset {} -c '{script}'", boundary % 86_400), 0, &period);
 }

@@ -80,6 +80,10 @@ pub fn private_server() -> Server {
     Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}"))
 }
 
+pub fn port(server: &Server) -> u16 {
+    url::Url::parse(server.tcp_url()).ok().and_then(|url| url.port()).expect("a port")
+}
+
 pub fn socket(server: &Server) -> &str {
     server.url().split_once("unix_socket=").expect("a private server").1
 }

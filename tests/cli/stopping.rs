@@ -106,7 +106,7 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
 
 #[test]
 fn the_command_inherits_no_connection() {
-    let [bare, wrapped] =
-        ["", &format!("named-lock run {}", fresh("fd"))].map(|lock| finish(shell(&format!("{lock} ls /dev/fd"))));
-    assert_eq!(wrapped.stdout, bare.stdout);
+    // One shell starts both, because it has itself inherited the connections of other tests.
+    let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", fresh("fd"))));
+    assert_eq!(listed.stderr, listed.stdout);
 }

@@ -45,9 +45,9 @@ Exit status (`run` and `doctor` have others: see their --help):
 pub const OF_RUN: &str = "\
 Exit status: that of the command, 128 + N if signal N killed it, or
   64  not run: the command line is wrong, or names no server
-  69  not run: the server can't be reached, refused, or broke off the wait
-  75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code)
-  76  run, but perhaps not alone: the lock was lost
+  69  not run: the server can't be reached, refused, broke off the wait, or is read-only (--require-writable)
+  75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code, --done-exit-code)
+  76  run, but perhaps not alone: the lock was lost, or a job's success was not recorded
  124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found

@@ -6,7 +6,7 @@ use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{exit_status, output::complain};
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {
     pub status: u8,
@@ -26,6 +26,10 @@ impl Failure {
         Self::unavailable(format!("the connection to the server broke while waiting for `{name}`: nothing has run"))
     }
 
+    pub fn no_answer() -> Self {
+        Self::unavailable("the server does not answer: it is unreachable or overloaded, or a table is locked")
+    }
+
     /// Prints the message, and returns the exit status.
     pub fn report(self) -> u8 {
         complain(self.text);
@@ -38,6 +42,7 @@ impl From<NamedLockError> for Failure {
         let status = match &error {
             NamedLockError::Broken { name, .. } => return Self::disconnected(name),
             NamedLockError::Timeout { .. } => exit_status::NOT_ACQUIRED,
+            NamedLockError::Lost { .. } => exit_status::LOST,
             _ => exit_status::UNAVAILABLE,
         };
         Self { status, text: error.to_string() }
@@ -48,6 +53,13 @@ impl From<JobError> for Failure {
     fn from(error: JobError) -> Self {
         match error {
             JobError::Lock(error) => error.into(),
+            JobError::GivenUp { job, key, attempts, .. } => {
+                let what = if key.is_some() { "key" } else { "period" };
+                let text = format!(
+                    "job `{job}` has failed for this {what}, and is given up after attempt {attempts} (--max-attempts)"
+                );
+                Self { status: exit_status::NOT_ACQUIRED, text }
+            }
             JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
             JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(
                 "job `{job}` needs a database with an up-to-date table `named_lock_ledger`: run `named-lock init --apply`"

@@ -14,7 +14,7 @@ use crate::{
     failure::Failure,
     options::Jobs,
     output::{one_line, print},
-    server::Server,
+    server::{Server, in_time},
     table::table,
 };
 
@@ -30,7 +30,7 @@ pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
         return print(format!("{}\n", one_line(&text))).map(|()| status);
     }
     let mut conn = options.server.address()?.connect().await?;
-    let mut entries = read_ledger(&mut conn).await.map_err(|error| match error {
+    let mut entries = in_time(read_ledger(&mut conn)).await?.map_err(|error| match error {
         LedgerError::NoTable { .. } => Failure::unavailable(format!("{error} (`named-lock init --jobs` prints it)")),
         error => Failure::unavailable(error),
     })?;
@@ -47,8 +47,8 @@ pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
 async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
-    let last = job.status(&mut conn).await?;
-    let now = server_time(&mut conn).await.map_err(Failure::unavailable)?;
+    let last = in_time(job.status(&mut conn)).await??;
+    let now = in_time(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
     let (is_recent, success) = match last.as_ref().and_then(|last| Some((last.last_success?, last.failures))) {
         Some((success, failures)) => {
             let age = now.duration_since(success).unwrap_or_default();
@@ -58,7 +58,7 @@ async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8,
         None => (false, "has no recorded success".to_owned()),
     };
     let run = if last.is_some_and(|last| last.given_up) { "; its last run was given up" } else { "" };
-    let keys = match &job.given_up_keys(&mut conn).await?[..] {
+    let keys = match &in_time(job.given_up_keys(&mut conn)).await??[..] {
         [] => String::new(),
         [key] => format!("; key {key:?} was given up"),
         [key, more @ ..] => format!("; key {key:?} and {} more were given up", more.len()),

@@ -168,7 +168,7 @@ pub struct Jobs {
     #[arg(long)]
     pub json: bool,
 
-    /// As the check of a monitor: fail unless the job has succeeded within this time, such as 26h
+    /// As the check of a monitor: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given up
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 

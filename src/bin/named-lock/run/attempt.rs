@@ -9,15 +9,12 @@ use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
     LockName,
     nonblocking::{
-        NamedLock, NamedLockExt,
+        NamedLock,
         fence::{self, FenceError},
         job::{JobOutcome, SingletonJob},
     },
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout},
-};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{
     command::{self, Variables},
@@ -25,22 +22,31 @@ use super::{
     job,
     options::Run,
     sql, waiting,
+    watchdog::{Phase, Watchdog},
 };
 use crate::{
     exit_status,
     failure::Failure,
     jobs::EXIT_STATUS,
     output::complain,
-    server::{ANSWER_LIMIT, Address},
+    server::{ANSWER_LIMIT, Address, in_time},
 };
+
+/// Ten years. The library's endless wait queues again every 30 seconds, which would reorder the runs.
+const ENDLESS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+
+/// Beyond its timeout, a job may wait this long for its period to begin, or for the start of another key.
+const JOB_DELAY: Duration = Duration::from_secs(10);
 
 /// Why the command has not run.
 pub enum NotRun {
     /// The lock was not free in time, or the job is not due.
     Skipped(String),
+    /// The job's period or key has succeeded before.
+    Done(String),
     /// The job's key has not succeeded, and nobody runs it. `-E 0` must not make that look like a success.
     KeyNotDone(Failure),
-    /// Another attempt may reach the server.
+    /// Another attempt may reach the server, or a writable one.
     Disconnected(Failure),
     Refused(Failure),
 }
@@ -53,54 +59,95 @@ pub async fn attempt(
     address: &Address,
     start: Instant,
 ) -> Result<u8, NotRun> {
-    let conn = address.connect().await.map_err(|error| match error.is_transient {
+    let mut conn = address.connect().await.map_err(|error| match error.is_transient {
         true => NotRun::Disconnected(error.into()),
         false => NotRun::Refused(error.into()),
     })?;
-    let mut attempt = Attempt { options, start, progress: JoinSet::new(), ran: None };
+    let (phase, phases) = watch::channel(Phase::Waiting);
+    let mut attempt = Attempt { options, address, start, phase: &phase, progress: JoinSet::new(), ran: None };
+    let prepared = in_time(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
+    let (session, lock) = match prepared {
+        Ok(prepared) => prepared,
+        Err(failure) => return attempt.conclude(conn, Err(failure)).await,
+    };
     if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
     }
-    match job {
-        Some(job) => attempt.with_job(conn, job).await,
-        None => attempt.with_lock(conn, lock).await,
-    }
+    let limit_before = attempt.time_left() + ANSWER_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY);
+    let watchdog =
+        Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(ANSWER_LIMIT) };
+    let work = async {
+        match job {
+            Some(job) => attempt.with_job(conn, job, &lock).await,
+            None => attempt.with_lock(conn, &lock).await,
+        }
+    };
+    let stuck = tokio::select! {
+        biased;
+        result = work => return result,
+        stuck = watchdog.expired(phases) => stuck,
+    };
+    let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_answer())) };
+    let risk = if job.is_some() { "the job may run again" } else { "the lock may have been lost" };
+    Ok(report_loss(&format!("the server has not confirmed the end of `{}`: {risk}", options.name()), status))
 }
 
 struct Attempt<'a> {
     options: &'a Run,
+    address: &'a Address,
     start: Instant,
+    phase: &'a watch::Sender<Phase>,
     /// The task that says who holds the lock.
     progress: JoinSet<()>,
     ran: Option<Ran>,
 }
 
 impl Attempt<'_> {
+    /// Returns the connection id, and the lock for which the session will wait.
+    async fn prepare(
+        &self,
+        conn: &mut AsyncMysqlConnection,
+        lock: &NamedLock,
+        job: Option<&SingletonJob>,
+    ) -> Result<(u64, NamedLock), Failure> {
+        let session = sql::session(conn).await.map_err(Failure::unavailable)?;
+        self.check_writable(&session)?;
+        if job.is_some() || self.options.fenced {
+            let limit = self.options.time_left(self.start).unwrap_or(self.options.idle_limit);
+            sql::limit_table_waits(conn, limit).await.map_err(Failure::unavailable)?;
+        }
+        match job {
+            Some(job) => Ok((session.id, NamedLock::new(job.lock_name_on(conn).await?)?)),
+            None => Ok((session.id, lock.clone())),
+        }
+    }
+
     async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
-        let acquire = self.timed(lock.clone()).idle_limit(self.options.idle_limit).acquire(conn);
-        let acquired = match self.options.time_left(self.start) {
-            Some(left) => timeout(left.saturating_add(ANSWER_LIMIT), acquire).await,
-            None => Ok(acquire.await),
-        };
-        let mut guard = match acquired {
-            Ok(Ok(guard)) => guard,
-            Ok(Err(failed)) => return self.conclude(failed.conn, Err(failed.error.into())).await,
-            Err(_) => return Err(NotRun::Disconnected(Failure::unavailable("the server does not answer"))),
+        let mut guard = match self.timed(lock.clone()).acquire(conn).await {
+            Ok(guard) => guard,
+            Err(failed) => return self.conclude(failed.conn, Err(failed.error.into())).await,
         };
         let held = guard.names()[0].clone();
-        let result = self.without_sharers(&mut guard, held, job::variables(None)).await;
+        let result = self.without_sharers(&mut guard, held).await;
         match guard.release().await {
             Ok(conn) => self.conclude(conn, result).await,
             Err(failed) => self.conclude(failed.conn, Err(failed.error.into())).await,
         }
     }
 
-    async fn with_job(mut self, mut conn: AsyncMysqlConnection, job: &SingletonJob) -> Result<u8, NotRun> {
-        let wait = self.options.time_left(self.start).unwrap_or(Duration::MAX);
-        let job = job.clone().wait_for_lock(wait).idle_limit(self.options.idle_limit);
+    async fn with_job(
+        mut self,
+        mut conn: AsyncMysqlConnection,
+        job: &SingletonJob,
+        lock: &NamedLock,
+    ) -> Result<u8, NotRun> {
+        let mut job = job.clone().wait_for_lock(self.time_left()).idle_limit(self.options.idle_limit);
+        if let Some(lock) = self.options.lock_against_sharers() {
+            job = job.also_lock(lock);
+        }
         let mut has_command_failed = false;
         let outcome = job.run_with(&mut conn, async |conn, run| {
-            self.without_sharers(conn, job.lock_name(), job::variables(Some(&run))).await?;
+            self.run(conn, lock.names()[0].clone(), job::variables(Some(&run))).await?;
             let status = self.ran.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
             if has_command_failed { Err(Failure { status, text: format!("{EXIT_STATUS}{status}") }) } else { Ok(()) }
@@ -110,11 +157,11 @@ impl Attempt<'_> {
             Err(_) if has_command_failed => Ok(()),
             Err(failure) => Err(failure),
             Ok(outcome) => {
-                let is_key_not_due =
-                    matches!(outcome, JobOutcome::NotDue { .. }) && self.options.job.once_for.is_some();
-                match if is_key_not_due { job::check_key_succeeded(&mut conn, &job).await } else { Ok(()) } {
-                    Ok(()) => return Err(NotRun::Skipped(format!("job `{}` has {outcome}", job.name()))),
-                    failed => failed,
+                let text = format!("job `{}` has {outcome}", job.name());
+                let JobOutcome::NotDue { .. } = outcome else { return Err(NotRun::Skipped(text)) };
+                match self.options.job.not_due(&mut conn, &job, text).await {
+                    Ok(not_run) => return Err(not_run),
+                    Err(failure) => Err(failure),
                 }
             }
         };
@@ -122,16 +169,10 @@ impl Attempt<'_> {
     }
 
     /// Excludes runs with `--shared`, which hold other locks on the server than the one that is `held`.
-    async fn without_sharers(
-        &mut self,
-        conn: &mut AsyncMysqlConnection,
-        held: LockName,
-        variables: Variables,
-    ) -> Result<(), Failure> {
-        match self.options.lock_against_sharers() {
-            Some(lock) => self.timed(lock).run(conn, async move |conn| self.run(conn, held, variables).await).await,
-            None => self.run(conn, held, variables).await,
-        }
+    async fn without_sharers(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
+        // Other runs need a section too: only within one does the library let the heartbeat wait as long as the idle limit allows.
+        let lock = self.options.lock_against_sharers().unwrap_or(NamedLock::new(&held)?.reentrant());
+        self.timed(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }
 
     async fn run(
@@ -141,15 +182,24 @@ impl Attempt<'_> {
         mut variables: Variables,
     ) -> Result<(), Failure> {
         self.progress.shutdown().await;
+        let session = sql::session(conn).await.map_err(Failure::unavailable)?;
+        self.check_writable(&session)?;
+        if session.is_read_only {
+            complain(format!("warning: {}; --require-writable refuses such a server", self.read_only()));
+        }
         if self.options.verbose {
             complain(format!("getting lock took {:.6} seconds", self.start.elapsed().as_secs_f64()));
             complain(format!("executing {}", command::name(&self.options.command())));
         }
         let token = if self.options.fenced { Some(self.token(conn, &held).await?) } else { None };
         variables.push(("NAMED_LOCK_TOKEN", token));
-        let idle_limit = timeout(ANSWER_LIMIT, sql::wait_timeout(conn)).await.map_err(Failure::unavailable)?;
-        let heartbeat = Heartbeat { name: held, idle_limit: idle_limit.map_err(Failure::unavailable)? };
-        self.ran = heartbeat.run(conn, self.options, &variables).await;
+        if self.options.job.is_given() {
+            // Even with `-n`, the record of a success is worth a wait, because the job would run again without it.
+            sql::limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
+        }
+        let heartbeat =
+            Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: session.idle_limit };
+        self.ran = heartbeat.run(conn, &variables).await;
         Ok(())
     }
 
@@ -176,28 +226,53 @@ impl Attempt<'_> {
                 Some(_) => NotRun::KeyNotDone(failure),
                 None => NotRun::Skipped(failure.text),
             },
+            // These are worth another attempt, even if the server has recovered by now.
+            Err(failure) if failure == self.read_only() || failure == Failure::disconnected(name) => {
+                NotRun::Disconnected(failure)
+            }
             // A server that shuts down fails a query with any of several errors. So the connection is tested instead.
-            Err(failure) if conn.still_holds(name).await.is_ok() => NotRun::Refused(failure),
-            _ => NotRun::Disconnected(Failure::disconnected(name)),
+            Err(failure) => match in_time(sql::session(&mut conn)).await.map_err(NotRun::Disconnected)? {
+                Ok(session) => {
+                    self.check_writable(&session).map_or_else(NotRun::Disconnected, |()| NotRun::Refused(failure))
+                }
+                Err(_) => NotRun::Disconnected(Failure::disconnected(name)),
+            },
+            Ok(()) => NotRun::Disconnected(Failure::disconnected(name)),
         })
     }
 
+    fn check_writable(&self, session: &sql::Session) -> Result<(), Failure> {
+        if session.is_read_only && self.options.require_writable { Err(self.read_only()) } else { Ok(()) }
+    }
+
+    fn read_only(&self) -> Failure {
+        let (server, name) = (&self.address.shown, self.options.name());
+        Failure::unavailable(format!(
+            "the server at {server} is read-only, so its lock `{name}` excludes no run on the primary"
+        ))
+    }
+
     fn timed(&self, lock: NamedLock) -> NamedLock {
-        match self.options.time_left(self.start) {
-            Some(left) => lock.timeout(left),
-            None => lock.wait_forever(),
-        }
+        lock.timeout(self.time_left()).idle_limit(self.options.idle_limit)
+    }
+
+    fn time_left(&self) -> Duration {
+        self.options.time_left(self.start).map_or(ENDLESS, |left| left.min(ENDLESS))
     }
 }
 
 /// Reports whatever went wrong after the command was started, and returns the exit status.
 fn report(ran: Ran, released: Result<(), Failure>, name: &LockName) -> u8 {
     let status = ran.status.unwrap_or_else(Failure::report);
-    let loss = match released {
-        Err(failure) => failure.text,
-        Ok(()) if ran.is_lost => format!("named lock `{name}` was lost: the command ran, but perhaps not alone"),
-        Ok(()) => return status,
-    };
-    complain(format!("{loss} (it ended with status {status})"));
+    match released {
+        Ok(()) if !ran.is_lost => status,
+        Err(failure) if !ran.is_lost && failure.status != exit_status::LOST => report_loss(&failure.text, status),
+        // The library's text may name a slot of the shared lock, or a hash.
+        _ => report_loss(&format!("named lock `{name}` was lost: the command ran, but perhaps not alone"), status),
+    }
+}
+
+fn report_loss(text: &str, status: u8) -> u8 {
+    complain(format!("{text} (it ended with status {status})"));
     exit_status::LOST
 }

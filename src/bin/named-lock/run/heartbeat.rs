@@ -5,16 +5,18 @@ use std::{future::pending, time::Duration};
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{LockName, nonblocking::NamedLockExt};
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, oneshot, watch},
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{command::Variables, options::Run, supervise::supervise};
-use crate::{exit_status, failure::Failure};
+use super::{command::Variables, options::Run, sql, supervise::supervise, watchdog::Phase};
+use crate::{exit_status, failure::Failure, output::complain_aside};
 
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Heartbeat {
+pub struct Heartbeat<'a> {
+    pub options: &'a Run,
+    pub phase: &'a watch::Sender<Phase>,
     /// One of the session's locks. They are lost together.
     pub name: LockName,
     /// After this silence, the server ends the session.
@@ -36,14 +38,17 @@ impl Ran {
     }
 }
 
-impl Heartbeat {
+impl Heartbeat<'_> {
     /// Runs the command. Returns `None` if the lock is gone already, as it is if this process was suspended during the wait.
-    pub async fn run(&self, conn: &mut AsyncMysqlConnection, options: &Run, variables: &Variables) -> Option<Ran> {
+    pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<Ran> {
         let mut confirmed = self.confirm(conn, Instant::now()).await?;
         let (ended, (report_loss, loss)) = (Notify::new(), oneshot::channel());
         let work = async {
             let lost = async { if let Ok(deadline) = loss.await { deadline } else { pending().await } };
-            let status = supervise(options, variables, lost).await;
+            self.phase.send_replace(Phase::Running);
+            let status = supervise(self.options, variables, lost).await;
+            let (Ok(code) | Err(Failure { status: code, .. })) = status;
+            self.phase.send_replace(Phase::Ended(code));
             ended.notify_one();
             status
         };
@@ -65,7 +70,14 @@ impl Heartbeat {
     /// Returns when the query was sent, if the server confirms the lock early enough to leave time for stopping the command.
     async fn confirm(&self, conn: &mut AsyncMysqlConnection, last: Instant) -> Option<Instant> {
         let sent = Instant::now();
-        let holds = timeout_at(last + self.idle_limit * 2 / 3, conn.still_holds(&self.name)).await;
-        matches!(holds, Ok(Ok(true))).then_some(sent)
+        (timeout_at(last + self.idle_limit * 2 / 3, self.holds(conn)).await == Ok(true)).then_some(sent)
+    }
+
+    async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
+        if self.options.require_writable && sql::session(conn).await.is_ok_and(|session| session.is_read_only) {
+            complain_aside("the server has become read-only, so its lock no longer counts (--require-writable)".into());
+            return false;
+        }
+        matches!(conn.still_holds(&self.name).await, Ok(true))
     }
 }

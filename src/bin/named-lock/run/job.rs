@@ -8,22 +8,28 @@ use diesel_named_lock::{
     LockName,
     nonblocking::job::{JobRun, JobState, SingletonJob},
 };
-use humantime::format_rfc3339_seconds;
+use humantime::{format_duration, format_rfc3339_seconds};
 
-use super::command::Variables;
+use super::{attempt::NotRun, command::Variables};
 use crate::{
     exit_status,
     failure::Failure,
+    output::complain,
     values::{duration, positive_duration},
 };
 
 const MAX_BACKOFF_FACTOR: u32 = 32;
 
+/// In seconds, as humantime defines these units.
+const DAY: u64 = 24 * 60 * 60;
+const MONTH: u64 = DAY * 3044 / 100;
+const YEAR: u64 = DAY * 36525 / 100;
+
 #[derive(Args)]
 #[command(next_help_heading = "Job (needs `named-lock init --apply`)")]
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
-    /// Run until the first success in each period of this length, on all hosts together. Periods follow the server's clock, in UTC
+    /// Skip the command if it has already succeeded in this period, on any host. Periods have this length, and follow the server's clock, in UTC
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 
@@ -31,13 +37,22 @@ pub struct JobOptions {
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
     offset: Option<Duration>,
 
-    /// Run until the first success for this key, such as a version or a date
+    /// Skip the command if it has already succeeded for this key, such as a version or a date
     #[arg(long, value_name = "KEY", group = "job")]
     pub once_for: Option<String>,
 
     /// Lock the key instead of the name, so that different keys run in parallel
     #[arg(long, requires = "once_for", conflicts_with_all = ["once_per", "exclusive"])]
     pub lock_per_key: bool,
+
+    /// Use a lock that belongs to the URL's database, so that the same job in another database runs independently. It does not exclude runs
+    /// without this option: switch all hosts while the job is not running
+    #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
+    pub per_database: bool,
+
+    /// The exit status if the period or the key has already succeeded. With 0, there is no message either [default: --conflict-exit-code]
+    #[arg(long, value_name = "STATUS", requires = "job")]
+    pub done_exit_code: Option<u8>,
 
     /// After a failure, the job is not due for this time. It doubles with each failure, five times at most. Each call makes one attempt
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "job")]
@@ -49,6 +64,10 @@ pub struct JobOptions {
 }
 
 impl JobOptions {
+    pub fn is_given(&self) -> bool {
+        self.once_per.is_some() || self.once_for.is_some()
+    }
+
     /// Returns `None` for a run that is no job.
     pub fn build(&self, name: &LockName) -> Result<Option<SingletonJob>, Failure> {
         let job = SingletonJob::new(name)?;
@@ -62,11 +81,51 @@ impl JobOptions {
             job = job.retry_backoff(first, first.saturating_mul(MAX_BACKOFF_FACTOR));
         }
         if let Some(attempts) = self.max_attempts {
-            job = job.max_attempts(attempts);
+            job = job.max_attempts(attempts).fail_if_given_up();
+        }
+        if self.per_database {
+            job = job.per_database();
         }
         job.check().map_err(Failure::usage)?;
+        if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
+            complain(format!(
+                "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); for calendar months, \
+                 use --once-for \"$(date +%Y-%m)\"",
+                format_duration(period),
+                period.as_secs_f64() / DAY as f64
+            ));
+        }
         Ok(Some(job))
     }
+
+    /// Explains a job that is not due, with the outcome's `text`. The ledger is read again only if the exit status depends on it.
+    pub async fn not_due(
+        &self,
+        conn: &mut AsyncMysqlConnection,
+        job: &SingletonJob,
+        text: String,
+    ) -> Result<NotRun, Failure> {
+        if self.once_for.is_none() && self.done_exit_code.is_none() {
+            return Ok(NotRun::Skipped(text));
+        }
+        Ok(match job.status(conn).await?.map(|status| status.state) {
+            Some(JobState::Succeeded { .. }) => NotRun::Done(text),
+            _ if self.once_for.is_none() => NotRun::Skipped(text),
+            _ => {
+                let text = format!(
+                    "job `{}` has failed for this key, and --retry-backoff or --max-attempts allows no retry now",
+                    job.name()
+                );
+                NotRun::KeyNotDone(Failure { status: exit_status::NOT_ACQUIRED, text })
+            }
+        })
+    }
+}
+
+/// Whole days are left out, because they may have been written as such.
+fn is_months_or_years(period: Duration) -> bool {
+    let is_multiple_of = |unit| period.as_nanos().is_multiple_of(Duration::from_secs(unit).as_nanos());
+    (is_multiple_of(MONTH) || is_multiple_of(YEAR)) && !is_multiple_of(DAY)
 }
 
 pub fn variables(run: Option<&JobRun>) -> Variables {
@@ -76,16 +135,4 @@ pub fn variables(run: Option<&JobRun>) -> Variables {
         ("NAMED_LOCK_KEY", run.and_then(|run| run.key.clone())),
         ("NAMED_LOCK_ATTEMPT", run.map(|run| run.attempt.to_string())),
     ]
-}
-
-/// Fails if the job's key is not due only because of its failures.
-pub async fn check_key_succeeded(conn: &mut AsyncMysqlConnection, job: &SingletonJob) -> Result<(), Failure> {
-    if let Some(JobState::Succeeded { .. }) = job.status(conn).await?.map(|status| status.state) {
-        return Ok(());
-    }
-    let text = format!(
-        "job `{}` has failed for this key, and --retry-backoff or --max-attempts allows no retry now",
-        job.name()
-    );
-    Err(Failure { status: exit_status::NOT_ACQUIRED, text })
 }

@@ -13,10 +13,10 @@ mod signals;
 mod sql;
 mod supervise;
 mod waiting;
+mod watchdog;
 
 use std::time::Duration;
 
-use diesel_named_lock::nonblocking::NamedLock;
 use tokio::time::{Instant, sleep};
 
 use self::attempt::{NotRun, attempt};
@@ -28,17 +28,17 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 pub async fn run(options: &Run) -> Result<u8, Failure> {
     let job = options.job.build(options.name())?;
-    let lock = match &job {
-        Some(job) => NamedLock::new(job.lock_name())?,
-        None => options.lock()?,
-    };
+    let lock = options.lock()?;
+    let skip = |status, text| if options.is_quiet(status) { Ok(status) } else { Err(Failure { status, text }) };
     let address = options.server.address()?;
     let (start, mut backoff) = (Instant::now(), FIRST_BACKOFF);
     loop {
         let failure = match attempt(options, &lock, job.as_ref(), &address, start).await {
             Ok(status) => return Ok(status),
-            Err(NotRun::Skipped(_)) if options.is_quiet() => return Ok(options.conflict_exit_code),
-            Err(NotRun::Skipped(text)) => return Err(Failure { status: options.conflict_exit_code, text }),
+            Err(NotRun::Skipped(text)) => return skip(options.conflict_exit_code, text),
+            Err(NotRun::Done(text)) => {
+                return skip(options.job.done_exit_code.unwrap_or(options.conflict_exit_code), text);
+            }
             Err(NotRun::KeyNotDone(failure)) if options.quiet => return Ok(failure.status),
             Err(NotRun::KeyNotDone(failure) | NotRun::Refused(failure)) => return Err(failure),
             Err(NotRun::Disconnected(failure)) => failure,

@@ -79,6 +79,11 @@ pub struct Run {
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
+    /// Treat a read-only server, such as a replica or a former primary, as one that is down: wait for a writable one within --timeout, or
+    /// fail. If the server becomes read-only while the command runs, the lock is lost [default: only warn]
+    #[arg(long)]
+    pub require_writable: bool,
+
     /// What happens to the command and its descendants if the lock is lost
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLoss::Term)]
     pub on_loss: OnLoss,
@@ -173,7 +178,7 @@ impl Run {
 
     /// Returns the second lock of an exclusive run. A name that is too long to be shared needs none.
     pub fn lock_against_sharers(&self) -> Option<NamedLock> {
-        let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key;
+        let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key && !self.job.per_database;
         SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive())
     }
 
@@ -182,8 +187,9 @@ impl Run {
         if self.no_wait { Some(Duration::ZERO) } else { Some(self.timeout?.saturating_sub(start.elapsed())) }
     }
 
-    pub fn is_quiet(&self) -> bool {
-        self.quiet || (self.conflict_exit_code == exit_status::OK && !self.verbose)
+    /// Returns whether a run that is skipped with this status says nothing.
+    pub fn is_quiet(&self, status: u8) -> bool {
+        self.quiet || (status == exit_status::OK && !self.verbose)
     }
 }
 

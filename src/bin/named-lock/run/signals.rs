@@ -70,6 +70,16 @@ impl Signals {
     }
 }
 
+/// Returns a flag that the next request to stop sets.
+pub fn stop_flag() -> Arc<AtomicBool> {
+    let flag = Arc::<AtomicBool>::default();
+    for signal in TERMINATING.into_iter().filter(not_ignored()).chain([KEYBOARD_INTERRUPT]) {
+        // This fails only for a signal that can't be caught.
+        let _ = signal_hook::flag::register(signal.as_raw(), flag.clone());
+    }
+    flag
+}
+
 /// Keeps the terminal from stopping this process. Unlike ignoring the signals, this is not inherited.
 pub fn survive_job_control() -> io::Result<()> {
     let mut stops = [Signal::TSTP, Signal::TTIN, Signal::TTOU].into_iter().filter(not_ignored());

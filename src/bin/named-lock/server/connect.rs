@@ -22,6 +22,8 @@ pub struct ConnectError {
     pub text: String,
     /// Whether waiting may help. It does not with a wrong password or certificate.
     pub is_transient: bool,
+    /// Whether the server is alive, and has refused.
+    pub is_from_server: bool,
 }
 
 impl From<ConnectError> for Failure {
@@ -45,7 +47,10 @@ impl Address {
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
                 Some(unreadable) => self.error(unreadable, false),
-                None => self.error(explain(&error, &opts), is_transient(&error)),
+                None => ConnectError {
+                    is_from_server: matches!(error, mysql_async::Error::Server(_)),
+                    ..self.error(explain(&error, &opts), is_transient(&error))
+                },
             }
         })?;
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
@@ -61,8 +66,17 @@ impl Address {
     }
 
     fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
-        ConnectError { text: format!("no connection to the server at {}: {why}", self.shown), is_transient }
+        ConnectError {
+            text: format!("no connection to the server at {}: {why}", self.shown),
+            is_transient,
+            is_from_server: false,
+        }
     }
+}
+
+/// Bounds queries that would wait without end for a silent server or a locked table.
+pub async fn in_time<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
+    timeout(ANSWER_LIMIT, queries).await.map_err(|_| Failure::no_answer())
 }
 
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {

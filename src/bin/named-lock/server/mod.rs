@@ -12,7 +12,10 @@ use std::{collections::HashSet, env, path::PathBuf};
 
 use clap::Args;
 
-pub use self::{connect::ANSWER_LIMIT, url::Address};
+pub use self::{
+    connect::{ANSWER_LIMIT, in_time},
+    url::Address,
+};
 use self::{option_file::ClientOptions, text_file::TextFile};
 use crate::{failure::Failure, output::complain};
 

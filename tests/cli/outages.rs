@@ -1,0 +1,180 @@
+//! `run` with a server that stalls, is read-only, or is being backed up.
+
+use diesel::connection::SimpleConnection;
+use rustix::process::Signal;
+use testkit::{backend::DbConnection, database::Database, program::Program, world::*};
+
+use crate::{run_as_job::Job, stage::*};
+
+/// The backup lasts as long as the connection.
+fn back_up(database: &Database, mode: &str) -> DbConnection {
+    let mut conn = database.connect();
+    conn.batch_execute(&format!("LOCK TABLES named_lock_ledger {mode}, named_lock_fences {mode}")).unwrap();
+    conn
+}
+
+#[track_caller]
+fn wait_until_blocked(database: &Database) {
+    let (list, name, mut conn) = (process_list(), &database.name, connect());
+    let query =
+        format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = '{name}' AND STATE LIKE 'Waiting for table%'");
+    wait_until("a query to wait for the backup", || number(&mut conn, &query) == Some(1));
+}
+
+#[test]
+fn a_run_that_must_not_wait_does_not_wait_for_a_backup() {
+    let job = Job::new();
+    for (mode, options) in [("READ", "--once-per 100y"), ("WRITE", "--once-for v1"), ("READ", "--fenced")] {
+        let _backup = back_up(&job.0, mode);
+        assert_one_sentence(&job.assert_run(&format!("-n {options} echo ran"), 69, ""), "Lock wait timeout");
+        assert_free(&job.0.name);
+    }
+}
+
+#[test]
+fn a_signal_ends_the_wait_for_the_ledger_after_the_command() {
+    let job = Job::new();
+    let mut running = job.start_running("--once-for v1 --idle-limit 1h");
+    let _backup = back_up(&job.0, "READ");
+    running.close_input();
+    wait_until_blocked(&job.0);
+    running.signal(Signal::TERM);
+    let ended = running.finish();
+    assert_eq!(ended.status, 76);
+    assert_one_sentence(&ended.stderr, "has not confirmed the end");
+}
+
+#[test]
+fn a_read_only_server_gets_a_warning_or_is_not_used() {
+    let server = private_server();
+    let set_read_only = |value: u8| connect_to(&server).batch_execute(&format!("SET GLOBAL read_only = {value}"));
+    let start = |options: &str| {
+        let line = format!("exec named-lock run {options} x -c 'echo ran; exec cat'");
+        Program::start(shell(&line).env("DATABASE_URL", server.url()))
+    };
+    set_read_only(1).unwrap();
+    for (options, status, stdout) in [("-q", 0, "ran\n"), ("-E0 --require-writable", 69, "")] {
+        let ended = start(options).finish();
+        assert_eq!((ended.status, &*ended.stdout), (status, stdout));
+        assert_one_sentence(&ended.stderr, "is read-only");
+    }
+    let mut active = start("--require-writable -w 1h --verbose");
+    active.stderr.wait_for("retrying");
+    set_read_only(0).unwrap();
+    active.stdout.wait_for("ran");
+
+    let mut standby = start("--require-writable");
+    testkit::clusters::wait_until_waiting_on(&server);
+    set_read_only(1).unwrap();
+    assert_eq!([active.status(), standby.status()], [76, 69]);
+    assert_eq!(standby.finish().stdout, "");
+}
+
+/// These tests sleep, because the length of a stall or a wait is their input.
+mod slow {
+    use std::{
+        thread::sleep,
+        time::{Duration, Instant},
+    };
+
+    use testkit::{
+        clusters::{signal, wait_until_waiting_on},
+        proxy::Proxy,
+    };
+
+    use super::*;
+
+    #[test]
+    fn runs_without_a_time_limit_keep_their_order() {
+        let job = Job::new();
+        let (elsewhere, log) = (hold_elsewhere(&job.0.name), tempfile::NamedTempFile::new().unwrap());
+        let (list, name) = (process_list(), &job.0.name);
+        let waiters = format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = '{name}' AND STATE = 'User lock'");
+        let runs = [(1, "", 0), (2, "--once-for v2", 15), (3, "", 20)].map(|(place, options, pause)| {
+            let run = job.start("run", &format!("{options} -c 'echo {place} >>{}'", log.path().display()));
+            wait_until("the run to wait", || number(&mut connect(), &waiters) == Some(place));
+            sleep(Duration::from_secs(pause));
+            run
+        });
+        drop(elsewhere);
+        assert_eq!(runs.map(|mut run| run.status()), [0; 3]);
+        assert_eq!(std::fs::read_to_string(log).unwrap(), "1\n2\n3\n");
+    }
+
+    #[test]
+    fn a_wait_without_a_time_limit_notices_a_frozen_server_and_a_failover() {
+        let (old, name) = (private_server(), fresh("dead"));
+        let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
+        assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
+        let runs = [old.url(), proxy.url()].map(|url| Program::start(&mut tool_at(url, &["run", &name, "true"])));
+        let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+        wait_until("both to wait", || number(&mut holder, &waiters) == Some(2));
+        proxy.lead_to(server());
+        signal(&old, Signal::STOP);
+        let start = Instant::now();
+        assert_eq!(runs.map(|mut run| run.status()), [69; 2]);
+        assert!(start.elapsed() < Duration::from_secs(50), "{:?}", start.elapsed());
+    }
+
+    #[test]
+    fn a_wait_continues_if_the_server_refuses_further_connections() {
+        let server = private_server();
+        let mut holder = connect_to(&server);
+        holder.batch_execute("CREATE USER one WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON test.* TO one").unwrap();
+        assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
+        let mut run = Program::start(&mut tool_at(&server.url().replace("root@", "one@"), &["run", "x", "true"]));
+        wait_until_waiting_on(&server);
+        sleep(Duration::from_secs(25));
+        drop(holder);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    #[test]
+    fn a_stall_within_the_idle_limit_is_survived_also_by_a_job_that_ends_in_it() {
+        let (proxy, jobs) = (Proxy::to(server()), [(); 3].map(|()| Job::new()));
+        let start = |job: &Job, options: &str| {
+            let url = proxy.url().replace("/test", &format!("/{}", job.0.name));
+            job.start_running(&format!("--url {url} --idle-limit 10m {options}"))
+        };
+        let mut runs =
+            [start(&jobs[0], "--once-for v1"), start(&jobs[1], "--require-writable"), start(&jobs[2], "--shared")];
+        proxy.silence();
+        runs[0].close_input();
+        sleep(Duration::from_secs(20));
+        proxy.resume();
+        let ended = runs.map(|mut run| run.finish());
+        assert!(ended.iter().all(|run| run.status == 0 && run.stderr.is_empty()), "{ended:?}");
+        jobs[0].assert_run("--once-for v1 echo ran", 75, "");
+    }
+
+    #[test]
+    fn the_record_of_a_success_waits_for_a_backup_only_within_the_idle_limit() {
+        let jobs = [(); 2].map(|()| Job::new());
+        let mut patient = jobs[0].start_running("-n --once-for v1 --idle-limit 10m");
+        let mut impatient = jobs[1].start_running("--once-for v1 --idle-limit 12");
+        let backups = jobs.each_ref().map(|job| back_up(&job.0, "READ"));
+        patient.close_input();
+        assert_eq!(impatient.finish().status, 76);
+        drop(backups);
+        assert_eq!(patient.status(), 0, "{}", patient.stderr);
+    }
+
+    #[test]
+    fn a_job_that_may_wait_runs_after_a_backup() {
+        let job = Job::new();
+        let backup = back_up(&job.0, "WRITE");
+        let mut run = job.start("run", "--once-for v1 true");
+        wait_until_blocked(&job.0);
+        sleep(Duration::from_secs(25));
+        drop(backup);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    #[test]
+    fn a_monitor_does_not_wait_for_a_locked_ledger_without_end() {
+        let job = Job::new();
+        let _backup = back_up(&job.0, "WRITE");
+        let programs = ["", "--success-within 1h"].map(|options| job.start("jobs", options));
+        assert_eq!(programs.map(|mut program| program.status()), [69, 3]);
+    }
+}
