@@ -12,7 +12,10 @@ use super::{
     node::Node,
     node_set::NodeSet,
 };
-use crate::driver::status::{self, AnyConnection};
+use crate::{
+    driver::status::{self, AnyConnection},
+    lock::blocking::section::kill_silently,
+};
 
 /// One link to each node, at most.
 pub(super) struct Links<M>
@@ -107,7 +110,7 @@ where
         };
         if let Some(Task::TakeBack(mut guard)) = unsent {
             status::mark_broken(&mut **guard);
-            let _ = thread::Builder::new().name("named-lock-link".into()).spawn(move || drop(guard));
+            let _ = thread::Builder::new().name("named-lock-link".into()).spawn(move || kill_silently(&mut **guard));
         }
     }
 

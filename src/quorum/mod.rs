@@ -103,7 +103,8 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// If the home is unreachable for the idle limit while the closure runs, the other nodes are released and the section is
 /// [`Lost`](QuorumError::Lost). That is checked on a spare connection of the home's pool, which sections leave free while they can.
-/// A home that refuses to open that connection counts as unreachable, too.
+/// A home that refuses to open that connection counts as unreachable, too. While code outside the quorum has filled the pool, the home can't be
+/// checked and counts as healthy, so give a quorum pools of its own.
 ///
 /// # Time limits
 ///

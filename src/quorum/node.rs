@@ -46,6 +46,8 @@ pub(super) struct Node<M: ManageConnection> {
 struct Health {
     /// Why sections don't ask it, until a probe finds that it answers.
     down: Option<NodeState>,
+    /// A query of any section has had no response in time, and none has had one since.
+    is_silent: bool,
     /// Threads whose answers nobody awaits any more.
     strays: usize,
     /// Threads that look whether it is there.
@@ -89,6 +91,16 @@ where
         state.idle_connections == 0 && state.connections >= self.pool.max_size()
     }
 
+    /// Whether the pool is exhausted, and nothing suggests that its connections hang.
+    pub(super) fn is_only_busy(&self) -> bool {
+        self.is_exhausted() && !self.lock().is_silent
+    }
+
+    /// Notes a response of the server, however late.
+    pub(super) fn note_response(&self) {
+        self.lock().is_silent = false;
+    }
+
     /// Asks on a connection of the pool, in a thread, since a connection that was forgotten on the way never answers.
     ///
     /// # Errors
@@ -103,11 +115,14 @@ where
         let asking = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
             let conn = node.pool.get_timeout(node.answer_within * 3 / 4);
             if let Some(answer) = conn.ok().and_then(|mut conn| question(&mut conn)) {
+                node.note_response();
                 let _ = answers.send(answer);
             }
         });
         asking.map_err(|_| RecvTimeoutError::Disconnected)?;
-        answered.recv_timeout(self.answer_within)
+        answered
+            .recv_timeout(self.answer_within)
+            .inspect_err(|error| self.lock().is_silent |= *error == RecvTimeoutError::Timeout)
     }
 
     /// Another thread waits for the server, and nobody for that thread.
@@ -121,6 +136,7 @@ where
 
     /// It gave no answer. From now on, sections leave it out, and a thread looks whether it is back.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
+        self.lock().is_silent = true;
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
             warn!(target: TARGET, node = self.name.as_str(); "{report}, and is left out until it answers");
@@ -187,6 +203,7 @@ where
         while let Some(node) = self.node.upgrade() {
             let answers = node.answers();
             let mut health = node.lock();
+            health.is_silent &= answers != Some(true);
             // Discard this result if a newer probe has started.
             if answers == Some(true) && health.probed == Some(self.began) {
                 let was_down = health.down.take().is_some();

@@ -27,6 +27,7 @@ use crate::{
         status::{self, AnyConnection},
     },
     error::{NamedLockError, guard::GuardError},
+    lock::blocking::section::kill_silently,
     section::{
         ask::{describe_holder, held_on, ping},
         idle_limit::{restore_timeouts, shorten_timeouts},
@@ -52,8 +53,6 @@ where
     seat: Seat<M>,
     /// When the session was last asked something, or looked after.
     asked: Instant,
-    /// The last question about a session that was lent had no answer. Its threads may have all connections of the pool.
-    is_unanswered: bool,
     /// When the server was last known to be reachable, while the closure has its connection.
     reached: Instant,
     /// The server that the connection leads to.
@@ -84,18 +83,7 @@ where
     pub(super) fn new(node: Arc<Node<M>>, index: usize, slot: usize, common: Arc<Common<M>>) -> Self {
         let (voice, interval) = (Voice { node: index, thread: slot }, common.interval(None));
         let (seat, asked) = (Seat::Empty, Instant::now());
-        Self {
-            node,
-            voice,
-            common,
-            seat,
-            asked,
-            is_unanswered: false,
-            reached: asked,
-            run: None,
-            timeouts: None,
-            interval,
-        }
+        Self { node, voice, common, seat, asked, reached: asked, run: None, timeouts: None, interval }
     }
 
     pub(super) fn serve(mut self, tasks: &Receiver<Task<M>>) {
@@ -154,7 +142,10 @@ where
             Seat::Holding(_) | Seat::Lent(..) => {}
         }
         match self.still_holds() {
-            Some(Ok(())) => members.hear(self.voice, sent),
+            Some(Ok(())) => {
+                self.node.note_response();
+                members.hear(self.voice, sent);
+            }
             Some(Err(reason)) => {
                 members.lose(self.voice, reason);
                 // The closure still has the connection of one that was lent.
@@ -162,7 +153,7 @@ where
                     self.leave();
                 }
             }
-            None if self.node.is_exhausted() && !self.is_unanswered => members.excuse(self.voice),
+            None if self.node.is_only_busy() => members.excuse(self.voice),
             None => return self.abandon_if_unreachable(),
         }
         self.reached = sent;
@@ -216,7 +207,6 @@ where
                     // Perhaps only that connection was forgotten on the way.
                     answer = self.node.ask(ask);
                 }
-                self.is_unanswered = answer == Err(RecvTimeoutError::Timeout) || self.is_unanswered && answer.is_err();
                 (session, answer.ok()?)
             }
             Seat::Empty | Seat::Connected(_) => return None,
@@ -249,6 +239,7 @@ where
             Ok(found) => found,
             Err(error) => return failed(error),
         };
+        self.node.note_response();
         if let Some(before) = self.node.moved_from(&found.place) {
             return failed(format!(
                 "its pool leads to another server than before, {} instead of {}; start the program again if that is right",
@@ -328,7 +319,7 @@ where
                     guard.held_lock_mut().hold().restore_later(before);
                 }
                 self.seat = Seat::Lent(guard.connection_id(), self.asked);
-                (self.is_unanswered, self.reached) = (false, Instant::now());
+                self.reached = Instant::now();
                 Reply::Lent(guard, found)
             }
             Err(error) => {
@@ -369,24 +360,26 @@ where
         }
     }
 
-    /// Nothing may panic here again, not even a hook. The pool closes the connection, whose timeouts are short.
+    /// Nothing may panic here again, not even a hook. The session is killed, because its timeouts are short.
     fn drop_broken(&mut self) {
         match std::mem::replace(&mut self.seat, Seat::Empty) {
-            Seat::Connected(mut conn) => status::mark_broken(&mut conn),
-            Seat::Holding(mut guard) => status::mark_broken(&mut **guard),
+            Seat::Connected(mut conn) => kill_silently(&mut conn),
+            Seat::Holding(mut guard) => kill_silently(&mut **guard),
             Seat::Empty | Seat::Lent(..) => {}
         }
     }
 
-    /// Its pool closes it, with the timeouts that it has.
+    /// Kills the session, since its pool may ignore the mark of a broken connection.
     fn discard(&mut self, mut conn: PooledConnection<M>) {
         self.timeouts = None;
-        status::mark_broken(&mut conn);
+        kill_silently(&mut conn);
     }
 
     /// To its pool, as it was.
     fn put_back(&mut self, mut conn: PooledConnection<M>) {
-        if let Some(before) = self.timeouts.take() {
+        if status::depth(&mut conn).is_err() {
+            self.discard(conn);
+        } else if let Some(before) = self.timeouts.take() {
             ready(restore_timeouts::<Blocking, _>(&mut conn, before));
         }
     }
