@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// What an application does. (Here, each of the four processes.)
 fn be_a_candidate(process: i32) -> Result<(), Box<dyn Error>> {
-    let election = LeaderElection::new(LOCK, connect)?.idle_limit(idle_limit());
+    let election = LeaderElection::new(LOCK, connect)?.require_writable().idle_limit(idle_limit());
     let (tell, leaders) = mpsc::channel();
     thread::spawn(move || resign_when_told(&leaders));
     loop {

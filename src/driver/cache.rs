@@ -10,7 +10,7 @@ use diesel::{
 };
 use scopeguard::ScopeGuard;
 
-use super::status::AnyConnection;
+use super::{kind::wraps_async, status::AnyConnection};
 use crate::statement::backend::NamedLockBackend;
 
 /// `KILL QUERY` may interrupt the probe, too.
@@ -32,6 +32,10 @@ pub(super) fn clear_on_error<C: AnyConnection, T, E>(
 ///
 /// The probe overwrites the server's record of the last error.
 pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
+    // That driver never hangs on a failed statement, and would leave all cached ones open on the server.
+    if wraps_async::<C>() {
+        return;
+    }
     let was_on = {
         let mut conn = scopeguard::guard(&mut *conn, switch_off);
         (0..PROBE_ATTEMPTS).find_map(|_| is_on(*conn).ok())

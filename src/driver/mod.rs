@@ -8,6 +8,9 @@ pub(crate) mod close;
 #[cfg(test)]
 pub(crate) mod honest;
 #[cfg(feature = "async")]
+pub(crate) mod idle_scope;
+pub(crate) mod kind;
+#[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 pub(crate) mod out_of_sync;
 #[cfg(feature = "blocking")]

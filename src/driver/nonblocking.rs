@@ -20,8 +20,9 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    ANSWER_LIMIT, Driver,
+    Driver,
     close::Handle,
+    idle_scope::answer_limit,
     out_of_sync::OutOfSync,
     status::nonblocking::{self as status, AnyConnection},
 };
@@ -49,8 +50,9 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         let nonce = next_nonce();
         let query = SelectWithNonce { statement, nonce };
         handle.remember(&query);
+        let limit = answer_limit(handle.conn());
         let row = first_row(handle.conn(), query);
-        let answer = in_time(statement.wait(), row).await.and_then(|(answered, row)| match answered == nonce {
+        let answer = in_time(statement.wait(), limit, row).await.and_then(|(answered, row)| match answered == nonce {
             true => Ok(statement.read(row)),
             false => Err(OutOfSync::OtherAnswer.into()),
         });
@@ -58,8 +60,10 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {
+        let limit = answer_limit(handle.conn());
         let executed =
-            in_time(Duration::ZERO, handle.conn().execute_returning_count(C::Backend::statement(statement))).await;
+            in_time(Duration::ZERO, limit, handle.conn().execute_returning_count(C::Backend::statement(statement)))
+                .await;
         executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
@@ -162,15 +166,15 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
 
 /// Awaits the answer to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
 /// still gets the second, to read an answer that has arrived.
-async fn in_time<T>(wait: Duration, answer: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
+async fn in_time<T>(wait: Duration, limit: Duration, answer: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
     const LAST: Duration = Duration::from_secs(1);
     let mut answer = pin!(answer);
-    for limit in [wait + ANSWER_LIMIT - LAST, LAST] {
-        if let Ok(answer) = timeout(limit, &mut answer).await {
+    for part in [wait + limit - LAST, LAST] {
+        if let Ok(answer) = timeout(part, &mut answer).await {
             return answer;
         }
     }
-    Err(OutOfSync::Silent.into())
+    Err(OutOfSync::Silent { seconds: limit.as_secs() }.into())
 }
 
 #[cfg(test)]
@@ -178,12 +182,13 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::driver::ANSWER_LIMIT;
 
     const ROUND_TRIP: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_was_stopped_still_reads_what_has_arrived() {
-        let answer = in_time(Duration::ZERO, async {
+        let answer = in_time(Duration::ZERO, ANSWER_LIMIT, async {
             sleep(ROUND_TRIP).await;
             advance(10 * ANSWER_LIMIT).await;
             sleep(ROUND_TRIP).await;
@@ -194,7 +199,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_is_given_up() {
-        let answer = in_time(Duration::ZERO, async {
+        let answer = in_time(Duration::ZERO, ANSWER_LIMIT, async {
             sleep(2 * ANSWER_LIMIT).await;
             Ok(())
         });

@@ -11,8 +11,8 @@ pub(crate) enum OutOfSync {
         "connection gave the answer to an earlier statement: a future that used it was probably dropped inside the section"
     )]
     OtherAnswer,
-    #[error("server did not answer within 10 s")]
-    Silent,
+    #[error("server did not answer within {seconds} s")]
+    Silent { seconds: u64 },
 }
 
 impl OutOfSync {

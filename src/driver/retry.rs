@@ -8,7 +8,7 @@ use diesel::{
     result::{DatabaseErrorKind, Error, QueryResult},
 };
 
-use super::{Driver, out_of_sync::OutOfSync};
+use super::{Driver, kind::Pooling, out_of_sync::OutOfSync};
 use crate::statement::{
     Statement,
     backend::{Mariadb, Sql},
@@ -69,8 +69,7 @@ impl RetryOn {
         let number = error_number::<D, C>(conn, &error).await;
         D::clear_cache(conn);
         if number.is_some_and(|number| READ_ONLY.contains(&number)) {
-            // The server may be a demoted primary, and a new connection may reach the new one.
-            D::mark_broken(conn);
+            leave_read_only_server::<D, C>(conn).await;
         }
         let pause = if self.includes(number) { attempts.next_pause(error) } else { Err(error) };
         pause.map_err(|error| Failed { number, error })
@@ -83,6 +82,18 @@ impl RetryOn {
             Some(NOT_RECORDED) => Self::UnknownError,
             Some(NEWER_THAN_SNAPSHOT | DEADLOCK | CONFLICT_IN_GROUP) => Self::Rollback,
             Some(_) => return false,
+        }
+    }
+}
+
+/// The server may be a demoted primary, so a pool should connect again. A plain connection stays usable, since nothing would replace it.
+async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
+    match Pooling::of::<C>() {
+        Pooling::Plain => {}
+        Pooling::HeedsMark => D::mark_broken(conn),
+        Pooling::MayIgnoreMark => {
+            D::mark_broken(conn);
+            D::kill_own(conn).await;
         }
     }
 }

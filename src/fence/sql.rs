@@ -3,7 +3,7 @@
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
-    sql_types::{BigInt, Binary, Bool, Nullable, Unsigned},
+    sql_types::{BigInt, Bool, Nullable, Unsigned},
 };
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         transaction::{commit, commit_first},
     },
     name::LockName,
-    statement::{Statement, backend::NamedLockBackend, cached, not_cached, push_name, push_table},
+    statement::{Statement, backend::NamedLockBackend, cached, not_cached, push_bytes, push_name, push_table},
 };
 
 /// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information Functions").
@@ -39,7 +39,7 @@ pub(crate) struct NewestToken<'a> {
 impl<DB: NamedLockBackend> QueryFragment<DB> for SpendToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
-        DB::bind::<Binary, _>(&mut out, self.key)?;
+        push_bytes(&mut out, self.key)?;
         out.push_sql(", LAST_INSERT_ID(1)) ON DUPLICATE KEY UPDATE token = LAST_INSERT_ID(token + 1)");
         Ok(())
     }
@@ -58,14 +58,14 @@ impl<DB: NamedLockBackend, const RESET: bool> QueryFragment<DB> for ReadToken<'_
 impl<DB: NamedLockBackend> QueryFragment<DB> for CountCheck<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
-        DB::bind::<Binary, _>(&mut out, self.key)
+        push_bytes(&mut out, self.key)
     }
 }
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for NewestToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
-        DB::bind::<Binary, _>(&mut out, self.key)?;
+        push_bytes(&mut out, self.key)?;
         // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer (1020).
         out.push_sql(" LIMIT 1 FOR UPDATE)");
         Ok(())

@@ -3,6 +3,7 @@
 use std::{
     fmt::Display,
     panic::resume_unwind,
+    pin::pin,
     time::{Duration, SystemTime},
 };
 
@@ -454,11 +455,12 @@ where
         Ok(hold) => hold,
         Err(error) => return Err(JobError::from(held_lock.finish(error).await.section.value).into()),
     };
-    let ran = caught(run_locked(&job, &mut held_lock, autocommits, work)).await;
+    let scope = held_lock.idle_scope();
+    let ran = scope.run(pin!(caught(run_locked(&job, &mut held_lock, autocommits, work)))).await;
     #[cfg(feature = "cli")]
     if let Some(mut hold) = second_hold {
         // Only the end of the session can have lost it, and the job's own lock reports that.
-        let _ = hold.release::<Nonblocking, _>(held_lock.conn()).await;
+        let _ = scope.run(pin!(hold.release::<Nonblocking, _>(held_lock.conn()))).await;
     }
     // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
     held_lock.hold().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     name::LockName,
-    statement::{backend::NamedLockBackend, push_table},
+    statement::{backend::NamedLockBackend, push_bytes, push_table},
 };
 
 const NOW: &str = "UTC_TIMESTAMP(6)";
@@ -86,7 +86,7 @@ impl<DB: NamedLockBackend, ST> QueryFragment<DB> for Fragment<ST> {
         for part in &self.0 {
             match part {
                 Part::Text(text) => push_table(&mut out, text),
-                Part::Bytes(bytes) => DB::bind::<Binary, _>(&mut out, bytes.as_slice())?,
+                Part::Bytes(bytes) => push_bytes(&mut out, bytes)?,
                 Part::Number(number) => DB::bind::<Unsigned<BigInt>, _>(&mut out, number)?,
             }
         }

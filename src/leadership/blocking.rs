@@ -46,14 +46,16 @@ pub struct LeaderElection<C> {
 }
 
 impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
-    /// Creates a candidate. `connect` makes the connection of each attempt: `MysqlConnection::establish`, or a pool's `get`. The
-    /// leader keeps it for as long as it leads.
+    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it leads.
+    ///
+    /// Connect by `establish`, not by a pool's `get`. After a failover, r2d2's test of a dead connection hangs, so a campaign would use up the
+    /// pool and never reach the new server.
     ///
     /// ```no_run
-    /// # use diesel::{MysqlConnection, r2d2::{ConnectionManager, Pool}};
+    /// # use diesel::{Connection, MysqlConnection};
     /// # use diesel_named_lock::{NamedLockError, leadership::LeaderElection};
-    /// # fn run(pool: Pool<ConnectionManager<MysqlConnection>>) -> Result<(), NamedLockError> {
-    /// let election = LeaderElection::new("shop:scheduler", move || pool.get())?;
+    /// # fn run(url: String) -> Result<(), NamedLockError> {
+    /// let election = LeaderElection::new("shop:scheduler", move || MysqlConnection::establish(&url))?;
     /// # Ok(())
     /// # }
     /// ```
@@ -113,6 +115,25 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
+    /// Leads only on a server that accepts writes, which means that both `read_only` and `innodb_read_only` are off. On any other, the campaign
+    /// connects again until its timeout, and then returns [`CampaignError::NoConnection`]. Use it wherever a primary can fail over.
+    ///
+    /// Off by default: a candidate then refuses a read-only server only after it has seen a writable one. So a process that starts while its
+    /// address leads to a demoted primary logs a warning, and leads beside the real leader.
+    ///
+    /// ```no_run
+    /// # use diesel::{Connection, MysqlConnection};
+    /// # use diesel_named_lock::leadership::LeaderElection;
+    /// let connect = || MysqlConnection::establish("mysql://app@127.0.0.1/shop");
+    /// let election = LeaderElection::new("shop:scheduler", connect)?.require_writable();
+    /// # Ok::<_, diesel_named_lock::NamedLockError>(())
+    /// ```
+    #[must_use]
+    pub fn require_writable(mut self) -> Self {
+        self.election.require_writable();
+        self
+    }
+
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
@@ -123,7 +144,6 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     ///
     /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
     /// given up 10 seconds after its answer was due. Both run on a thread, which stays behind until the operating system ends the call.
-    /// Give the candidates a pool, or connections, of their own.
     ///
     /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a

@@ -25,7 +25,7 @@ use crate::{
     },
     lock::nonblocking::{
         NamedLock,
-        cancel::{AnyOwnedConnection, finished, poison_on_drop},
+        cancel::{AnyOwnedConnection, finished, kill_on_drop},
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
         work::AsyncWork,
@@ -89,6 +89,14 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self
     }
 
+    /// Leads only on a server that accepts writes, like
+    /// [`LeaderElection::require_writable`](crate::leadership::LeaderElection::require_writable). Off by default.
+    #[must_use]
+    pub fn require_writable(mut self) -> Self {
+        self.election.require_writable();
+        self
+    }
+
     /// Returns the name of the lock.
     #[must_use]
     pub fn name(&self) -> &LockName {
@@ -142,7 +150,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connect().await?;
-        let mut conn = poison_on_drop(&mut conn);
+        let mut conn = kill_on_drop(&mut conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, self.name()).await;
         Ok(finished(conn, holder).map_err(NamedLockError::from)?)
     }
@@ -160,7 +168,7 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
     }
 
     async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
-        let mut checking = poison_on_drop(&mut conn);
+        let mut checking = kill_on_drop(&mut conn);
         let checked = self.election.check_primary::<Nonblocking, C>(&mut checking).await;
         finished(checking, checked)?;
         Ok(NamedLock::from(self.election.lock(wait)).acquire(conn).await)

@@ -24,7 +24,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
-    section::{ask::is_primary, hold::Hold, log_line::TARGET},
+    section::{ask::is_writable, hold::Hold, kill::kill_own, log_line::TARGET},
     session::IdleLimit,
     time::Backoff,
 };
@@ -67,8 +67,8 @@ pub(super) struct Election {
     pub(super) idle_limit: Duration,
     pub(super) longest_pause: Duration,
     pub(super) waits_for_old_leader: bool,
-    /// Once a candidate has reached a primary, a read-only server counts as a demoted one.
-    has_seen_primary: Arc<AtomicBool>,
+    /// Set by the option, or once this candidate has seen a writable server.
+    needs_writable: Arc<AtomicBool>,
 }
 
 pub(super) struct Term {
@@ -80,11 +80,15 @@ pub(super) struct Term {
 impl Election {
     pub(super) fn new(lock: NamedLock) -> Self {
         let (idle_limit, longest_pause) = (Duration::from_secs(15), Duration::from_secs(5));
-        Self { lock, idle_limit, longest_pause, waits_for_old_leader: false, has_seen_primary: Arc::default() }
+        Self { lock, idle_limit, longest_pause, waits_for_old_leader: false, needs_writable: Arc::default() }
     }
 
     pub(super) fn name(&self) -> &LockName {
         &self.lock.names()[0]
+    }
+
+    pub(super) fn require_writable(&mut self) {
+        self.needs_writable.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn lock(&self, wait: Duration) -> NamedLock {
@@ -138,15 +142,13 @@ impl Election {
         Ok(leadership)
     }
 
-    /// Returns whether the server accepts writes. After an error, a pool closes the connection.
+    /// Returns whether the server accepts writes. After an error the session is killed, so that any pool connects again.
     pub(super) async fn check_primary<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, CampaignError> {
-        let is_required = self.has_seen_primary.load(Ordering::Relaxed);
-        let is_primary = is_primary::<D, C>(conn, is_required).await.map_err(|error| {
-            D::mark_broken(conn);
-            CampaignError::NoConnection(error.into())
-        })?;
-        self.has_seen_primary.fetch_or(is_primary, Ordering::Relaxed);
-        Ok(is_primary)
+        let checked = is_writable::<D, C>(conn, &self.needs_writable).await;
+        if checked.is_err() {
+            kill_own::<D, C>(conn).await;
+        }
+        checked.map_err(|error| CampaignError::NoConnection(error.into()))
     }
 
     /// Issues the term's token, if there is a table for it, and starts the pings.
@@ -154,9 +156,8 @@ impl Election {
         &self,
         mut guard: K::Guard,
     ) -> Result<(K::Watched, Term), CampaignError> {
-        if self.check_primary::<K::Driver, C>(&mut guard).await? {
-            K::hold(&mut guard).require_primary();
-        }
+        let is_writable = self.check_primary::<K::Driver, C>(&mut guard).await?;
+        K::hold(&mut guard).watch_for_demotion(self.needs_writable.clone());
         #[cfg(feature = "fence")]
         let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
             Err(error @ FenceError::NoTable { .. }) => {
@@ -177,6 +178,13 @@ impl Election {
                 Err(KeepAliveError::Database { source, .. }) => return Err(self.broken(source)),
             }
         };
+        if !is_writable {
+            warn!(
+                target: TARGET, connection;
+                "leads by named lock `{}` on a read-only server, and another process may lead on the primary: \
+                 call `require_writable()` to lead only there", self.name()
+            );
+        }
         debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
         Ok((
             watched,
@@ -200,6 +208,7 @@ impl fmt::Debug for Election {
             .field("idle_limit", &self.idle_limit)
             .field("longest_pause", &self.longest_pause)
             .field("waits_for_old_leader", &self.waits_for_old_leader)
+            .field("needs_writable", &self.needs_writable)
             .finish_non_exhaustive()
     }
 }

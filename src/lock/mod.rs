@@ -221,8 +221,9 @@ impl NamedLock {
     ///
     /// Defaults to no limit: the session's own timeouts apply.
     ///
-    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that `KILL QUERY` has interrupted. See
-    /// [`IdleLimit`], also for **what it requires of a closure that computes for long**. The session's timeouts are shortened before the acquire and restored after the release. If they can't be
+    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that `KILL QUERY` has interrupted.
+    /// **A healthy closure that sends no statement for this long loses its lock, too**: see [The idle limit](crate::docs::guards#the-idle-limit).
+    /// The session's timeouts are shortened before the acquire and restored after the release. If they can't be
     /// restored, the session is killed.
     ///
     /// From 1 second to 365 days, in whole seconds; a fraction is cut off. For any other value, running the section fails with

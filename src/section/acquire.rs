@@ -1,6 +1,6 @@
 //! Acquiring the locks of a section: several at once as long as they are free, otherwise one by one.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use diesel::result::Error;
 
@@ -169,7 +169,10 @@ impl Hold {
         limit: IdleLimit,
         deadline: Deadline,
     ) -> Result<(), NamedLockError> {
-        let Err(source) = limit_idle_time::<D, C>(conn, limit, &mut self.timeouts).await else { return Ok(()) };
+        let Err(source) = limit_idle_time::<D, C>(conn, limit, &mut self.timeouts).await else {
+            self.idle_limit = self.timeouts.map(|before| Duration::from_secs(before.wait.min(limit.seconds())));
+            return Ok(());
+        };
         let name = self.names.first().clone();
         // A healthy session is kept, because it may hold the lock of an outer section.
         if !OutOfSync::is(&source) && ping::<D, C>(conn).await.is_ok() {

@@ -1,6 +1,9 @@
 //! Questions about a lock, and about the session. All may be asked twice, because `KILL QUERY` may strike each.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use diesel::result::{Error, QueryResult};
 
@@ -102,12 +105,14 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
-/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error.
-pub(crate) async fn is_primary<D: Driver<C>, C>(conn: &mut C, is_required: bool) -> QueryResult<bool> {
-    match query_with_retry::<D, C, _>(conn, &IsReadOnly).await? {
-        true if is_required => Err(Error::QueryBuilderError("the server has become read-only".into())),
-        is_read_only => Ok(!is_read_only),
+/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error. Once it does, it is required to,
+/// because a read-only server may then be a demoted primary.
+pub(crate) async fn is_writable<D: Driver<C>, C>(conn: &mut C, is_required: &AtomicBool) -> QueryResult<bool> {
+    let is_writable = !query_with_retry::<D, C, _>(conn, &IsReadOnly).await?;
+    if is_required.fetch_or(is_writable, Ordering::Relaxed) && !is_writable {
+        return Err(Error::QueryBuilderError("the server is read-only".into()));
     }
+    Ok(is_writable)
 }
 
 /// Returns how long the server lets this session be idle.

@@ -1,13 +1,16 @@
 //! The locks that a session holds, and so what must be released.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use diesel::result::QueryResult;
 
 #[cfg(feature = "blocking")]
 use super::ask::held_on;
 use super::{
-    ask::{holds_lock, is_primary, who_holds},
+    ask::{holds_lock, is_writable, who_holds},
     kill::kill_own,
 };
 #[cfg(feature = "blocking")]
@@ -42,12 +45,14 @@ pub(crate) struct Hold {
     pub(super) outer_depth: u32,
     /// The timeouts of the session before an idle limit shortened them.
     pub(super) timeouts: Option<Timeouts>,
+    /// The session's `wait_timeout` under an idle limit.
+    pub(crate) idle_limit: Option<Duration>,
     /// The session was killed from within, and the connection marked.
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
-    /// Whether the locks count as lost once the server is read-only.
-    needs_primary: bool,
+    /// For a leader: whether the locks count as lost if the server is read-only.
+    needs_writable: Option<Arc<AtomicBool>>,
 }
 
 impl Hold {
@@ -62,9 +67,10 @@ impl Hold {
             borrowed: Vec::new(),
             outer_depth: 0,
             timeouts: None,
+            idle_limit: None,
             killed: false,
             rolls_back_raw: false,
-            needs_primary: false,
+            needs_writable: None,
         }
     }
 
@@ -87,8 +93,8 @@ impl Hold {
         &self.names.as_slice()[index]
     }
 
-    pub(crate) fn require_primary(&mut self) {
-        self.needs_primary = true;
+    pub(crate) fn watch_for_demotion(&mut self, needs_writable: Arc<AtomicBool>) {
+        self.needs_writable = Some(needs_writable);
     }
 
     /// Whether the session may be waiting for a lock on the server.
@@ -145,8 +151,8 @@ impl Hold {
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.
     pub(crate) async fn still_holds<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
-        if self.needs_primary {
-            is_primary::<D, C>(conn, true).await?;
+        if let Some(is_required) = &self.needs_writable {
+            is_writable::<D, C>(conn, is_required).await?;
         }
         let names = self.names.as_slice();
         if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {

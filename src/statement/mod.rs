@@ -56,13 +56,19 @@ pub(crate) trait Statement: Query + Sql + Scripted {
     fn read(&self, row: Self::Row) -> Self::Answer;
 }
 
-/// Bytes in UTF-8, whatever the session's character set. MySQL would read a text in the session's character set, so that `SET NAMES latin1`
-/// would change the name.
 pub(crate) fn push_name<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     name: &'b LockName,
 ) -> QueryResult<()> {
-    DB::bind::<Binary, _>(out, name.as_str().as_bytes())
+    push_bytes(out, name.as_str().as_bytes())
+}
+
+/// Binds bytes that `SET NAMES` must not change. mysql_async sends them as a text, which MySQL would convert without the cast.
+pub(crate) fn push_bytes<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, bytes: &'b [u8]) -> QueryResult<()> {
+    out.push_sql("CAST(");
+    DB::bind::<Binary, _>(out, bytes)?;
+    out.push_sql(" AS BINARY)");
+    Ok(())
 }
 
 /// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.

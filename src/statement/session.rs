@@ -35,8 +35,10 @@ pub(crate) struct IsReadOnly;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // The variable is a number, or from MariaDB 12 on one of several words.
-        out.push_sql("CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') AS SIGNED)");
+        // The first variable is a number, or from MariaDB 12 on one of several words. An Aurora reader sets only the second.
+        out.push_sql(
+            "CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') OR @@global.innodb_read_only AS SIGNED)",
+        );
         Ok(())
     }
 }

@@ -1,7 +1,11 @@
 //! Sections on the connections of `diesel-async`, on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
+#[cfg(feature = "migrations")]
+mod character_sets;
 mod dropped;
 mod dropped_in_turn;
+#[cfg(feature = "bb8")]
+mod first_poll;
 mod guards;
 mod mobc;
 mod out_of_sync;

@@ -2,7 +2,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use diesel::{Connection, QueryResult, RunQueryDsl, connection::SimpleConnection, result::Error, sql_query};
+use diesel::{
+    Connection, QueryResult, RunQueryDsl,
+    connection::{InstrumentationEvent, SimpleConnection},
+    result::Error,
+    sql_query,
+};
 use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use testkit::{
@@ -87,4 +92,23 @@ async fn wrapped_connections_panic_on_a_worker_of_a_runtime_and_serve_in_spawn_b
         assert_free(&name);
     };
     spawn_blocking(section).await.unwrap();
+}
+
+/// diesel-async never closes a statement that it has cached, so each further one would stay on the server.
+#[test]
+fn wrapped_after_a_failed_statement_nothing_is_cached_again() {
+    let (database, name) = (testkit::database::database(), fresh("no_table"));
+    let mut conn = Wrapper::establish(&database.tcp_url()).unwrap();
+    let fail = |conn: &mut Wrapper| {
+        conn.with_named_lock(&name, SOON, |conn| diesel_named_lock::fence::next_token(conn, &name)).unwrap_err()
+    };
+    fail(&mut conn);
+    let (cached, was_cached) = std::sync::mpsc::channel();
+    conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
+        if let InstrumentationEvent::CacheQuery { sql, .. } = event {
+            cached.send(sql.to_owned()).unwrap();
+        }
+    });
+    fail(&mut conn);
+    assert_eq!(was_cached.try_recv().ok(), None);
 }

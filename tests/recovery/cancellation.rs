@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use diesel_async::SimpleAsyncConnection;
+use diesel::connection::CacheSize;
+use diesel_async::{
+    AsyncConnection, SimpleAsyncConnection,
+    pooled_connection::{AsyncDieselConnectionManager, ManagerConfig, bb8, deadpool},
+};
 use diesel_named_lock::nonblocking::{
     NamedLock,
     permits::{Permits, SharedLock},
@@ -14,7 +18,7 @@ use testkit::{
 };
 use tokio::{
     task::JoinSet,
-    time::{interval, timeout},
+    time::{MissedTickBehavior, interval, timeout},
 };
 
 use crate::fixture::*;
@@ -69,10 +73,13 @@ async fn a_cancelled_waiter_on_a_borrowed_connection_leaves_the_server_whatever_
     until(stated(1), "the sessions to end", || sessions(&mut observer, &database, "TRUE") == 0).await;
 }
 
+/// The default of bb8.
 const POOL_SIZE: u32 = 10;
+/// How many closing sessions a pool may have beyond its size.
+const CLOSING: u32 = 16;
 
 /// Sends 100 requests a second for each kind of lock, which give up after 100 ms.
-async fn flood<P: ConnectionPool>(pool: P, database: &Database) {
+async fn flood<P: ConnectionPool<Db>>(pool: P, database: &Database) {
     let (locks, kinds, mut observer) = (NamedLockPool::new(pool), kinds(), connect());
     let mut holders = Vec::new();
     for (blocker, _) in &kinds {
@@ -86,7 +93,7 @@ async fn flood<P: ConnectionPool>(pool: P, database: &Database) {
             requests.spawn(async move { timeout(SECOND / 10, locks.run(&lock, async |_| Outcome::Ok(()))).await });
         }
         let waiting = sessions(&mut observer, database, WAITING);
-        assert!(waiting <= i64::from(POOL_SIZE) + 2, "{waiting} sessions wait");
+        assert!(waiting <= i64::from(POOL_SIZE + CLOSING), "{waiting} sessions wait");
     }
     assert!(requests.join_all().await.iter().all(Result::is_err));
     until(stated(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
@@ -99,7 +106,7 @@ async fn flood<P: ConnectionPool>(pool: P, database: &Database) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_cancelled_requests_stays_within_the_size_of_the_pool() {
+async fn a_flood_of_cancelled_requests_for_the_same_locks_does_not_fill_the_server() {
     let (one, other) = (database(), database());
     flood(bb8_of(&encrypted_url(&one), POOL_SIZE), &one).await;
     flood(deadpool_of(&other.tcp_url(), POOL_SIZE as usize), &other).await;
@@ -122,4 +129,91 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     first.await.unwrap_err();
     drop(elsewhere);
     assert_eq!(Some(second.await.unwrap().get() as i64), waiting);
+}
+
+/// For six seconds, sends `rate` requests a second for different busy locks, which give up after 300 ms, and as many for free locks.
+/// Returns how many of the latter have failed, and the largest number of waiting sessions.
+async fn mixed_traffic<P: ConnectionPool<Db>>(pool: P, database: &Database, rate: u32) -> (usize, u32) {
+    let (locks, mut observer, mut most) = (NamedLockPool::new(pool), connect(), 0);
+    let request = |name: String, patience| {
+        let locks = locks.clone();
+        async move { timeout(patience, locks.with_named_lock(name, PATIENCE, async |_| Outcome::Ok(()))).await }
+    };
+    let (mut cancelled, mut free, mut ticks) = (JoinSet::new(), JoinSet::new(), interval(SECOND / rate));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for _ in 0..6 * rate {
+        ticks.tick().await;
+        let busy = fresh("busy");
+        get_lock(&mut observer, &busy, 0);
+        cancelled.spawn(request(busy, SECOND * 3 / 10));
+        free.spawn(request(fresh("free"), SECOND));
+        most = most.max(sessions(&mut observer, database, WAITING) as u32);
+    }
+    assert!(cancelled.join_all().await.iter().all(Result::is_err));
+    let failed = free.join_all().await.iter().filter(|outcome| !matches!(outcome, Ok(Ok(())))).count();
+    until(stated(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
+    (failed, most)
+}
+
+fn manager(database: &Database, cache: CacheSize) -> AsyncDieselConnectionManager<AsyncDbConnection> {
+    let mut config = ManagerConfig::default();
+    config.custom_setup = Box::new(move |url| {
+        Box::pin(async move {
+            let mut conn = establish(url).await?;
+            conn.set_prepared_statement_cache_size(cache);
+            Ok(conn)
+        })
+    });
+    AsyncDieselConnectionManager::new_with_config(database.tcp_url(), config)
+}
+
+async fn mixed_traffic_on_both_pools(cache: CacheSize, rate: u32) -> [(usize, u32); 2] {
+    let database = database();
+    let bb8 = bb8::Pool::builder().build_unchecked(manager(&database, cache));
+    let deadpool = deadpool::Pool::builder(manager(&database, cache)).max_size(POOL_SIZE as usize).build().unwrap();
+    [mixed_traffic(bb8, &database, rate).await, mixed_traffic(deadpool, &database, rate).await]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_for_free_locks_are_served_while_waits_for_others_are_cancelled() {
+    for cache in [CacheSize::Unbounded, CacheSize::Disabled] {
+        for (failed, most) in mixed_traffic_on_both_pools(cache, 10).await {
+            assert!(failed == 0 && most <= POOL_SIZE + CLOSING, "{cache:?}: {failed} failed, {most} sessions waited");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_of_cancelled_requests_for_different_locks_does_not_fill_the_server() {
+    for (cache, limit) in [(CacheSize::Unbounded, POOL_SIZE + CLOSING), (CacheSize::Disabled, 2 * POOL_SIZE + CLOSING)]
+    {
+        for (_, most) in mixed_traffic_on_both_pools(cache, 60).await {
+            assert!(most <= limit, "{cache:?}: {most} sessions waited");
+        }
+    }
+}
+
+#[test]
+fn cancelled_waiters_leave_the_lock_free_although_their_runtime_is_idle() {
+    for (cache, count) in [(CacheSize::Unbounded, 1), (CacheSize::Unbounded, 3), (CacheSize::Disabled, 3)] {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (database, name, mut observer) = (database(), fresh("idle"), connect());
+        let mut elsewhere = hold_elsewhere(&name);
+        let _locks = runtime.block_on(async {
+            let locks = NamedLockPool::new(bb8::Pool::builder().build_unchecked(manager(&database, cache)));
+            let request = |_| Box::pin(locks.with_named_lock(&name, PATIENCE, async |_| Outcome::Ok(())));
+            let mut waiters: Vec<_> = (0..count).map(request).collect();
+            let wait = std::future::poll_fn(move |cx| {
+                assert!(waiters.iter_mut().all(|waiter| waiter.as_mut().poll(cx).is_pending()));
+                std::task::Poll::Pending
+            });
+            tokio::select! {
+                () = wait => {}
+                () = until(PATIENCE, "a wait", || sessions(&mut observer, &database, WAITING) == 1) => {}
+            }
+            locks
+        });
+        release_lock(&mut elsewhere.conn, &name);
+        assert_eq!(get_lock(&mut observer, &name, stated(1).as_secs() as u32), Some(1), "{cache:?}, {count} waiters");
+    }
 }

@@ -1,6 +1,6 @@
 //! A switchover that leaves the old primary running, read-only, with its connections open.
 
-use diesel::connection::SimpleConnection;
+use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::{
     NamedLockExt, fence,
     job::{JobError, JobOutcome, SingletonJob},
@@ -11,6 +11,8 @@ use diesel_named_lock::{
 use test_server::Server;
 use testkit::{
     clusters::{connect_to, side_by_side, start},
+    ignoring::ignoring_pool,
+    logged::logged,
     proxy::Proxy,
     world::*,
 };
@@ -41,7 +43,7 @@ impl Pair {
 
     fn switch_over(&self) {
         self.proxy.lead_to(&self.servers[1]);
-        connect_to(&self.servers[0]).batch_execute("SET GLOBAL read_only = ON").unwrap();
+        set_read_only(&self.servers[0], true);
     }
 
     fn is_held_on_the_new_primary(&self, name: &str) -> bool {
@@ -49,32 +51,187 @@ impl Pair {
     }
 }
 
-#[test]
-fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replaced() {
+fn set_read_only(server: &Server, is_on: bool) {
+    connect_to(server).batch_execute(&format!("SET GLOBAL read_only = {is_on}")).unwrap();
+}
+
+fn job() -> SingletonJob {
+    SingletonJob::new(fresh("job")).unwrap().once_for(1)
+}
+
+fn candidate(name: &str, url: &str) -> LeaderElection<DbConnection> {
+    let url = url.to_owned();
+    LeaderElection::new(name, move || DbConnection::establish(&url)).unwrap()
+}
+
+fn async_candidate(name: &str, url: &str) -> nonblocking::leadership::LeaderElection<AsyncDbConnection> {
+    let url = url.to_owned();
+    nonblocking::leadership::LeaderElection::new(name, move || establish(&url)).unwrap()
+}
+
+#[track_caller]
+fn assert_read_only<T: std::fmt::Debug>(outcome: Result<T, impl ToString>) {
+    let error = outcome.unwrap_err().to_string();
+    assert!(error.contains("read-only"), "{error}");
+}
+
+#[tokio::test]
+async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replaced() {
     let pair = Pair::new();
-    let [jobs, tokens, candidates] = [(); 3].map(|()| r2d2_of(&pair.url("test"), 1));
-    [&jobs, &tokens, &candidates].iter().for_each(|pool| drop(pool.get().unwrap()));
+    let url = pair.url("test");
+    let [jobs, tokens, candidates] = [(); 3].map(|()| default_r2d2(&url));
+    let (bb8, deadpool) = (bb8_of(&url, 10), deadpool_of(&url, 10));
+    drop((bb8.get().await.unwrap(), deadpool.get().await.unwrap()));
     pair.switch_over();
 
-    let tick = || SingletonJob::new("job").unwrap().once_for(1).run(&mut jobs.get().unwrap(), |_| Ok(()));
-    assert!(matches!(tick(), Err(JobError::Ledger { .. })));
-    assert_eq!(tick().unwrap(), JobOutcome::Ran(()));
+    let tick = |mut conn| job().run(&mut conn, |_| Ok::<_, JobError>(()));
+    [(); 10].map(|()| jobs.get().unwrap()).map(tick).into_iter().for_each(assert_read_only);
+    assert_eq!(tick(jobs.get().unwrap()).unwrap(), JobOutcome::Ran(()));
 
-    let token = || tokens.get().unwrap().with_named_lock("token", SOON, |conn| fence::next_token(conn, "token"));
-    assert!(matches!(token(), Err(fence::FenceError::NoToken { .. })));
-    assert_eq!(token().unwrap().get(), 1);
+    for mut conn in [(); 10].map(|()| tokens.get().unwrap()) {
+        let token = conn.with_named_lock("token", SOON, |conn| Outcome::Ok(fence::next_token(conn, "token")));
+        assert!(matches!(token.expect("the lock is kept"), Err(fence::FenceError::NoToken { .. })));
+    }
+    tokens.get().unwrap().with_named_lock("token", SOON, |conn| fence::next_token(conn, "token")).unwrap();
 
-    let _leader = LeaderElection::new("leader", move || candidates.get()).unwrap().campaign(stated(0)).unwrap();
+    let job = nonblocking::job::SingletonJob::from(job());
+    for is_replaced in [false, true] {
+        let on_bb8 = job.run(&mut bb8.get().await.unwrap(), async |_| Ok::<_, JobError>(())).await;
+        let on_deadpool = job.run(&mut deadpool.get().await.unwrap(), async |_| Ok::<_, JobError>(())).await;
+        assert_eq!([on_bb8.is_ok(), on_deadpool.is_ok()], [is_replaced; 2]);
+    }
+
+    let election = LeaderElection::new("leader", move || candidates.get()).unwrap().longest_pause(SECOND / 10);
+    let _leader = election.campaign(SOON).unwrap();
     assert!(pair.is_held_on_the_new_primary("leader"));
+}
+
+#[test]
+fn a_pool_that_ignores_the_mark_of_a_broken_connection_moves_too() {
+    let pair = Pair::new();
+    let [jobs, candidates] = [(); 2].map(|()| ignoring_pool(&pair.url("test")));
+    let election = LeaderElection::new("leader", move || candidates.get()).unwrap();
+    election.campaign(SOON).unwrap().resign().unwrap();
+    pair.switch_over();
+    let tick = || job().run(&mut jobs.get().unwrap(), |_| Ok::<_, JobError>(()));
+    assert_read_only(tick());
+    assert_eq!(tick().unwrap(), JobOutcome::Ran(()));
+    let _leader = election.campaign(SOON).unwrap();
+    assert!(pair.is_held_on_the_new_primary("leader"));
+}
+
+#[tokio::test]
+async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
+    let pair = Pair::new();
+    let mut conn = DbConnection::establish(&pair.url("test")).unwrap();
+    let mut of_task = establish(&pair.url("test")).await.unwrap();
+    let mut tick = async || {
+        let in_task = nonblocking::job::SingletonJob::from(job()).run(&mut of_task, async |_| Ok(())).await;
+        [job().run(&mut conn, |_| Ok::<_, JobError>(())), in_task]
+    };
+    set_read_only(&pair.servers[0], true);
+    [tick().await, tick().await].into_iter().flatten().for_each(assert_read_only);
+    set_read_only(&pair.servers[0], false);
+    assert_eq!(tick().await.map(Result::unwrap), [JobOutcome::Ran(()), JobOutcome::Ran(())]);
+    conn.with_named_lock_transaction("section", SOON, |_| Outcome::Ok(())).unwrap();
+}
+
+/// The remedy of `docs/deployments.md`.
+#[tokio::test]
+async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
+    use diesel::r2d2::{Error, ManageConnection};
+    use diesel_async::{SimpleAsyncConnection, pooled_connection::*};
+
+    const TEST: &str = "UPDATE named_lock_fences SET token = token WHERE FALSE";
+    const WRITE: &str = "INSERT INTO named_lock_fences (name, token) VALUES (UUID(), 1)";
+
+    struct Writable(Manager);
+
+    impl ManageConnection for Writable {
+        type Connection = DbConnection;
+        type Error = Error;
+
+        fn connect(&self) -> Result<DbConnection, Error> {
+            self.0.connect()
+        }
+
+        fn is_valid(&self, conn: &mut DbConnection) -> Result<(), Error> {
+            diesel::RunQueryDsl::execute(diesel::sql_query(TEST), conn).map(drop).map_err(Error::QueryError)
+        }
+
+        fn has_broken(&self, conn: &mut DbConnection) -> bool {
+            self.0.has_broken(conn)
+        }
+    }
+
+    let pair = Pair::new();
+    let url = pair.url("test");
+    let (default, testing) = (default_r2d2(&url), r2d2::Pool::new(Writable(Manager::new(&url))).unwrap());
+    let mut config = ManagerConfig::<AsyncDbConnection>::default();
+    config.recycling_method = RecyclingMethod::CustomQuery(TEST.into());
+    let manager = AsyncDieselConnectionManager::new_with_config(url + "?prefer_socket=false", config);
+    let locks = nonblocking::pool::NamedLockPool::new(bb8::Pool::builder().build_unchecked(manager));
+    drop(locks.pool().get().await.unwrap());
+    pair.switch_over();
+
+    let write = |conn: &mut DbConnection| conn.with_named_lock("stock", SOON, |conn| conn.batch_execute(WRITE));
+    (0..20).for_each(|_| assert_read_only(write(&mut default.get().unwrap())));
+    write(&mut testing.get().unwrap()).unwrap();
+    locks.with_named_lock("stock", SOON, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
+}
+
+/// An Aurora writer comes back in this state after a failover.
+#[test]
+fn a_server_that_returns_with_only_innodb_read_only_gets_no_leader() {
+    let mut server = start(&[]);
+    let election = candidate("aurora", server.url());
+    let leader = election.campaign(SOON).unwrap();
+    let _ = connect_to(&server).batch_execute("SHUTDOWN");
+    assert!(server.ends_within(PATIENCE) && leader.stepped_down(stated(5)));
+    server.start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
+    assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
+    assert_read_only(election.campaign(SECOND));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_was_elected_on_a_replica_steps_down_after_a_promotion_and_a_demotion() {
+    let server = start(&["--read-only=ON"]);
+    let blocking = candidate("blocking", server.url()).campaign(SOON).unwrap();
+    let task = async_candidate("async", server.tcp_url()).campaign(SOON).await.unwrap();
+    set_read_only(&server, false);
+    let promoted = std::time::Instant::now();
+    wait_until("a ping of each", || promoted.elapsed() > blocking.silent_for().max(task.silent_for()));
+    assert!(blocking.is_leader() && task.is_leader());
+    set_read_only(&server, true);
+    until(stated(5), "both to step down", || !blocking.is_leader() && !task.is_leader()).await;
+}
+
+#[test]
+fn a_new_leader_on_a_read_only_server_logs_a_warning() {
+    let (server, runtime) = (start(&["--read-only=ON"]), tokio::runtime::Runtime::new().unwrap());
+    let log = logged(|| drop(runtime.block_on(async_candidate("new", server.tcp_url()).campaign(SOON)).unwrap()));
+    assert!(log.iter().any(|entry| entry.level == log::Level::Warn && entry.text.contains("read-only")), "{log:?}");
+}
+
+#[tokio::test]
+async fn a_new_candidate_that_requires_a_writable_server_leads_only_on_the_new_primary() {
+    let pair = Pair::new();
+    set_read_only(&pair.servers[0], true);
+    let blocking = candidate("blocking", &pair.url("plain")).require_writable();
+    let task = async_candidate("async", &pair.url("plain")).require_writable();
+    assert_read_only(blocking.campaign(SECOND));
+    assert_read_only(task.campaign(SECOND).await);
+    pair.switch_over();
+    let _leaders = (blocking.campaign(SOON).unwrap(), task.campaign(SOON).await.unwrap());
+    assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
 }
 
 /// Without a table for terms, no write would show the demotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one() {
     let pair = Pair::new();
-    let (pool, url) = (r2d2_of(&pair.url("plain"), 3), pair.url("plain"));
-    drop([(); 3].map(|()| pool.get().unwrap()));
-    let blocking = LeaderElection::new("blocking", move || pool.get()).unwrap();
+    let (pool, url) = (default_r2d2(&pair.url("plain")), pair.url("plain"));
+    let blocking = LeaderElection::new("blocking", move || pool.get()).unwrap().longest_pause(SECOND / 10);
     let tasks = nonblocking::leadership::LeaderElection::new("async", move || establish(&url)).unwrap();
     let leaders = (blocking.campaign(SOON).unwrap(), tasks.campaign(SOON).await.unwrap());
     pair.switch_over();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use diesel::{Connection, MysqlConnection};
+use diesel::Connection;
 use diesel_named_lock::{
     NamedLockError,
     job::JobError,
@@ -16,7 +16,7 @@ use tokio::time::{self, timeout};
 use crate::fixture::*;
 
 /// Runs `call` on a connection that has stopped answering. Tokio's clock is paused, so the time is exact on any machine.
-async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut diesel_async::AsyncMysqlConnection) -> Outcome) {
+async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConnection) -> Outcome) {
     for is_warm in [false, true] {
         let proxy = Proxy::to(server());
         let mut conn = establish(proxy.url()).await.unwrap();
@@ -72,10 +72,9 @@ async fn an_endless_async_wait_outlasts_its_check_of_the_connection() {
 }
 
 /// The first task hangs in its wait, or in the pool's test of its connection.
-async fn serves_the_next_task<P: ConnectionPool>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
+async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
     let (proxy, name, database) = (Proxy::to(server()), fresh("hung"), testkit::database::database());
-    let locks =
-        nonblocking::pool::NamedLockPool::new(pool_of(&proxy.url().replace("/test", &format!("/{}", database.name))));
+    let locks = nonblocking::pool::NamedLockPool::new(pool_of(&url_through(&proxy, &database)));
     let (lock, mut observer) = (NamedLock::new(&name).unwrap(), connect());
     let request = |wait| {
         let (locks, lock) = (locks.clone(), lock.clone().timeout(wait));
@@ -92,13 +91,13 @@ async fn serves_the_next_task<P: ConnectionPool>(pool_of: impl Fn(&str) -> P, ha
     let query = format!("SELECT ID AS number FROM {} WHERE DB = '{}'", process_list(), database.name);
     kill(number(&mut observer, &query).unwrap() as u64);
     drop(elsewhere);
-    request(stated(30)).await.unwrap().unwrap();
+    request(stated(31)).await.unwrap().unwrap();
     let _ = timeout(SOON, first).await.expect("the first has ended");
 }
 
 #[tokio::test]
 async fn an_async_pool_serves_the_next_task_when_the_first_hangs() {
-    let (bb8, deadpool) = (|url: &str| bb8_of(url, 1), |url: &str| deadpool_of(url, 1));
+    let (bb8, deadpool) = (|url: &str| bb8_of(url, 10), |url: &str| deadpool_of(url, 10));
     tokio::join!(
         serves_the_next_task(bb8, false),
         serves_the_next_task(bb8, true),
@@ -141,19 +140,49 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
-    const LIMIT: Duration = Duration::from_secs(5);
     let (old, names) = (testkit::clusters::start(&[]), [fresh("blocking"), fresh("async")]);
     let (proxy, mut leader) = (Proxy::to(&old), testkit::clusters::connect_to(&old));
     names.iter().for_each(|name| assert_eq!(get_lock(&mut leader, name, 0), Some(1)));
     let (url, async_url) = (proxy.url().to_owned(), proxy.url().to_owned());
-    let election = LeaderElection::new(&names[0], move || MysqlConnection::establish(&url)).unwrap();
-    let blocking = in_background(move || election.idle_limit(LIMIT).campaign(Duration::MAX).map(drop));
+    let election = LeaderElection::new(&names[0], move || DbConnection::establish(&url)).unwrap().require_writable();
+    let blocking = in_background(move || election.campaign(Duration::MAX).map(drop));
     let election = nonblocking::leadership::LeaderElection::new(&names[1], move || establish(&async_url)).unwrap();
-    let task = tokio::spawn(async move { election.idle_limit(LIMIT).campaign(Duration::MAX).await.map(drop) });
+    let task = tokio::spawn(async move { election.campaign(Duration::MAX).await.map(drop) });
     let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
     wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
     proxy.lead_to(server());
     proxy.silence();
-    timeout(stated(16), task).await.expect("an async leader").unwrap().unwrap();
+    timeout(stated(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
     blocking.recv_timeout(stated(0)).expect("a blocking leader").unwrap();
+}
+
+#[test]
+fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
+    let proxy = Proxy::to(server());
+    let locks = NamedLockPool::new(default_r2d2(proxy.url()));
+    let call = |wait| {
+        let locks = locks.clone();
+        in_background(move || locks.with_named_lock(fresh("dead"), wait, |_| Outcome::Ok(())))
+    };
+    proxy.silence();
+    let hung = [(); 10].map(|()| call(SOON));
+    wait_until("all to be checked out", || locks.pool().state().idle_connections == 0);
+    assert!(matches!(call(SECOND).recv().unwrap(), Err(NamedLockError::NoConnection { .. })));
+    assert!(hung.iter().all(|call| call.try_recv().is_err()));
+    proxy.reset();
+    hung.iter().for_each(|call| call.recv().unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn default_pools_work_at_the_next_checkout_after_their_connections_were_closed() {
+    let (proxy, name) = (Proxy::to(server()), fresh("closed"));
+    let r2d2 = NamedLockPool::new(default_r2d2(proxy.url()));
+    let bb8 = nonblocking::pool::NamedLockPool::new(bb8_of(proxy.url(), 10));
+    let deadpool = nonblocking::pool::NamedLockPool::new(deadpool_of(proxy.url(), 10));
+    for _ in 0..2 {
+        r2d2.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
+        bb8.with_named_lock(&name, SOON, async |_| Outcome::Ok(())).await.unwrap();
+        deadpool.with_named_lock(&name, SOON, async |_| Outcome::Ok(())).await.unwrap();
+        proxy.close();
+    }
 }

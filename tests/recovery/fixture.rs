@@ -3,20 +3,21 @@
 use std::{sync::mpsc, thread, time::Duration};
 
 use diesel_async::{
-    AsyncConnection, AsyncMysqlConnection,
+    AsyncConnection,
     pooled_connection::{AsyncDieselConnectionManager, bb8, deadpool},
 };
 use diesel_named_lock::NamedLockError;
-use testkit::{database::Database, world::*};
+pub use testkit::backend::*;
+use testkit::{database::Database, proxy::Proxy, world::*};
 use tokio::time::{sleep, timeout};
 
 pub type Outcome<T = ()> = Result<T, NamedLockError>;
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a stated time, plus what a busy machine may add to it.
+/// Returns a stated time, plus two seconds for a busy machine.
 pub fn stated(seconds: u32) -> Duration {
-    seconds * SECOND + SOON
+    (seconds + 2) * SECOND
 }
 
 /// Otherwise the driver would bypass a proxy, through the server's socket.
@@ -24,17 +25,26 @@ fn over_tcp(url: &str) -> String {
     format!("{url}{}prefer_socket=false", if url.contains('?') { '&' } else { '?' })
 }
 
-pub fn establish(url: &str) -> impl Future<Output = diesel::ConnectionResult<AsyncMysqlConnection>> + use<> {
+pub fn establish(url: &str) -> impl Future<Output = diesel::ConnectionResult<AsyncDbConnection>> + use<> {
     let url = over_tcp(url);
-    async move { AsyncMysqlConnection::establish(&url).await }
+    async move { AsyncDbConnection::establish(&url).await }
 }
 
-pub fn bb8_of(url: &str, size: u32) -> bb8::Pool<AsyncMysqlConnection> {
+pub fn bb8_of(url: &str, size: u32) -> bb8::Pool<AsyncDbConnection> {
     bb8::Pool::builder().max_size(size).build_unchecked(AsyncDieselConnectionManager::new(over_tcp(url)))
 }
 
-pub fn deadpool_of(url: &str, size: usize) -> deadpool::Pool<AsyncMysqlConnection> {
+pub fn deadpool_of(url: &str, size: usize) -> deadpool::Pool<AsyncDbConnection> {
     deadpool::Pool::builder(AsyncDieselConnectionManager::new(over_tcp(url))).max_size(size).build().unwrap()
+}
+
+/// A pool with r2d2's defaults: ten connections, which are opened at once and tested at each checkout.
+pub fn default_r2d2(url: &str) -> r2d2::Pool<Manager> {
+    r2d2::Pool::new(Manager::new(url)).unwrap()
+}
+
+pub fn url_through(proxy: &Proxy, database: &Database) -> String {
+    proxy.url().replace("/test", &format!("/{}", database.name))
 }
 
 /// It opens a connection only when it has no idle one.
@@ -43,7 +53,7 @@ pub fn r2d2_of(url: &str, size: u32) -> r2d2::Pool<Manager> {
 }
 
 /// Counts the sessions in a database that meet a condition.
-pub fn sessions(observer: &mut diesel::MysqlConnection, database: &Database, condition: &str) -> i64 {
+pub fn sessions(observer: &mut DbConnection, database: &Database, condition: &str) -> i64 {
     let query =
         format!("SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND {condition}", process_list(), database.name);
     number(observer, &query).expect("a count")

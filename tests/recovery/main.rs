@@ -4,5 +4,9 @@ mod cancellation;
 mod demotion;
 mod failover;
 mod fixture;
+mod managers;
 mod namespaces;
 mod overload;
+#[cfg(feature = "quorum")]
+mod quorum;
+mod stalls;

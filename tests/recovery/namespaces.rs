@@ -1,10 +1,10 @@
-//! The kernel settings of `docs/deployments.md` bound a blocking call whose server has vanished.
+//! The kernel settings of `docs/deployments.md` bound a call whose server has vanished.
 //!
 //! The test runs itself twice more, in two network namespaces: as the client, and as the server's host, which relays to the server's socket.
 
 use std::{
     env, fs,
-    io::{self, BufRead, BufReader},
+    io::{self, BufRead, BufReader, Read, Write},
     net::TcpListener,
     os::unix::net::UnixStream,
     process::{Command, Stdio},
@@ -12,7 +12,9 @@ use std::{
 };
 
 use diesel::connection::SimpleConnection;
-use diesel_named_lock::{NamedLockError, NamedLockExt};
+use diesel_async::SimpleAsyncConnection;
+use diesel_named_lock::{NamedLockError, NamedLockExt, nonblocking::pool::NamedLockPool};
+use test_server::with_scheme;
 use testkit::world::*;
 
 use crate::fixture::*;
@@ -21,7 +23,7 @@ const SETTINGS: [(&str, &str); 4] =
     [("tcp_retries2", "5"), ("tcp_keepalive_time", "5"), ("tcp_keepalive_intvl", "2"), ("tcp_keepalive_probes", "3")];
 
 #[test]
-fn kernel_settings_bound_a_blocking_call_whose_server_vanishes() {
+fn kernel_settings_bound_a_call_whose_server_vanishes() {
     match env::var("ROLE").as_deref() {
         Ok("client") => client(),
         Ok(_) => relay(),
@@ -46,19 +48,38 @@ fn shell(script: &str) {
 fn client() {
     SETTINGS.iter().for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/{name}"), value).unwrap());
     let mut host = in_new_namespace("host", "-n").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    assert!(BufReader::new(host.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("listening")));
+    let mut said = BufReader::new(host.stdout.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("listening")));
     let on_host = |command: &str| shell(&format!("nsenter -t {} -n ip {command}", host.id()));
     shell(&format!("ip link add client type veth peer name host netns {}", host.id()));
     shell("ip address add 192.0.2.1/24 dev client; ip link set client up");
     on_host("link set host up");
     on_host("address add 192.0.2.2/24 dev host");
 
-    let (pool, held) = (r2d2_of("mysql://root@192.0.2.2/test?ssl_mode=disabled", 2), fresh("held"));
+    let (pool, held) = (default_r2d2(&with_scheme("root@192.0.2.2/test?ssl_mode=disabled")), fresh("held"));
     let (_elsewhere, [mut waiting, mut idle]) = (hold_elsewhere(&held), [(); 2].map(|()| pool.get().unwrap()));
     let session = id(&mut waiting);
     let waits = in_background(move || waiting.with_named_lock(held, PATIENCE, |_| Outcome::Ok(())));
     wait_until_waiting(session);
     idle.batch_execute("DO SLEEP(15)").expect("a long statement on a healthy network survives");
+
+    // The host acknowledges each `COMMIT` before it vanishes, so the client's kernel has nothing to send again.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let [(locks, name, with_keepalive), (_, _, without)] = ["?tcp_keepalive=5000", ""].map(|options| {
+        let locks = NamedLockPool::new(bb8_of(&with_scheme(&format!("root@192.0.2.2/test{options}")), 10));
+        let name = fresh("commit");
+        let (pool, lock) = (locks.clone(), name.clone());
+        let section = runtime.spawn(async move {
+            pool.with_named_lock_transaction(lock, SOON, async |conn| conn.batch_execute("DO 1").await).await
+        });
+        assert!(said.any(|line| line.unwrap().contains("withheld")));
+        (locks, name, section)
+    });
+    wait_until("the acknowledgements", || {
+        let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+        sockets.lines().skip(1).all(|socket| socket.split_whitespace().nth(4).unwrap().starts_with("00000000:"))
+    });
 
     on_host("address del 192.0.2.2/24 dev host");
     let sends = in_background(move || idle.with_named_lock(fresh("free"), SECOND, |_| Outcome::Ok(())));
@@ -66,12 +87,17 @@ fn client() {
         let outcome = call.recv_timeout(stated(15));
         assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "{outcome:?}");
     }
+    runtime.block_on(tokio::time::timeout(stated(0), with_keepalive)).unwrap().unwrap().unwrap_err();
+    assert!(!without.is_finished());
     on_host("address add 192.0.2.2/24 dev host");
+    // A new primary would not know the lock.
+    kill(holder(&name).unwrap());
+    runtime.block_on(locks.with_named_lock(&name, SOON, async |_| Outcome::Ok(()))).unwrap();
     pool.get().unwrap().with_named_lock(fresh("again"), SOON, |_| Outcome::Ok(())).unwrap();
     host.wait().unwrap();
 }
 
-/// Ends with its standard input, and so with the client.
+/// Withholds each `COMMIT`. Ends with its standard input, and so with the client.
 fn relay() {
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
     let listener = TcpListener::bind(("0.0.0.0", 3306)).unwrap();
@@ -81,7 +107,15 @@ fn relay() {
             let mut server = UnixStream::connect(socket).unwrap();
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
             thread::spawn(move || io::copy(&mut from, &mut to));
-            thread::spawn(move || io::copy(&mut client, &mut server));
+            thread::spawn(move || {
+                let mut buffer = [0; 4096];
+                while let Ok(size @ 1..) = client.read(&mut buffer) {
+                    match buffer[..size].ends_with(b"COMMIT") {
+                        true => println!("withheld"),
+                        false => server.write_all(&buffer[..size]).unwrap(),
+                    }
+                }
+            });
         }
     });
     io::read_to_string(io::stdin()).unwrap();

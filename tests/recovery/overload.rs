@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use diesel::{Connection, MysqlConnection, connection::InstrumentationEvent};
+use diesel::{Connection, connection::InstrumentationEvent};
 use diesel_named_lock::{
     LockName, NamedLock, NamedLockError,
     job::{JobError, SingletonJob},
@@ -103,7 +103,7 @@ fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
 fn a_waiter_for_a_permit_whose_host_vanishes_blocks_the_others_for_its_idle_limit() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
     let permit = Permits::new(&name, 1).unwrap().permit();
-    let (held, conn) = (permit.acquire(connect()).unwrap(), MysqlConnection::establish(proxy.url()).unwrap());
+    let (held, conn) = (permit.acquire(connect()).unwrap(), DbConnection::establish(proxy.url()).unwrap());
     let limited = permit.clone().wait_forever().idle_limit(5 * SECOND);
     let _waiter = in_background(move || limited.acquire(conn).is_ok());
     wait_until("the waiter", || holder(&format!("{name}:permit#wait")).is_some());

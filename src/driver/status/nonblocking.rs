@@ -97,6 +97,6 @@ pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }
 
-fn status<C: AnyConnection>(conn: &mut C) -> &mut TransactionManagerStatus {
+pub(in crate::driver) fn status<C: AnyConnection>(conn: &mut C) -> &mut TransactionManagerStatus {
     C::TransactionManager::transaction_manager_status_mut(conn)
 }

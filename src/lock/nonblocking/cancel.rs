@@ -2,7 +2,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    time::Duration,
+    sync::Arc,
 };
 
 use diesel::mysql::Mysql;
@@ -10,10 +10,12 @@ use diesel_async::{AsyncConnectionCore, AsyncMysqlConnection};
 use scopeguard::ScopeGuard;
 use tokio::{runtime, time::sleep};
 
+use super::closing::{ClosingSessions, LINGER};
 use crate::{
     driver::{
         access::{Access, Reborrowed, Within},
         close::{Closable, Handle},
+        kind::Pooling,
         status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
     },
     lock::owned::Owned,
@@ -68,9 +70,6 @@ where
     }
 }
 
-/// A server checks once a second whether the client of a waiting session is still there.
-const LINGER: Duration = Duration::from_millis(1200);
-
 /// A connection that a section owns or borrows.
 pub(crate) trait Connection: Access<Target: AnyConnection> + Send + Sized {
     /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has noticed.
@@ -96,12 +95,11 @@ impl<C: AnyOwnedConnection> Connection for Owned<C> {
     }
 }
 
-/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second. If the
-/// connection can't be closed, the server is asked to kill the session after the statement that runs.
-fn mark_and_close<P: Connection>(conn: &mut Closable<P>) {
-    let close = |conn: &mut Closable<P>| {
+/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second.
+fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
+    let close = |conn: &mut H| {
         status::mark_broken(conn.conn());
-        conn.hang_up();
+        end(conn);
     };
     if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
         // A hook of the application has panicked, or the `to_connection` of `run_within`.
@@ -121,17 +119,18 @@ pub(crate) struct CloseOnDrop<P: Connection> {
     hold: Hold,
     /// The runtime that it was armed in.
     runtime: Option<runtime::Handle>,
-    lingers: bool,
+    /// Those of the pool that the connection belongs to.
+    closing: Option<Arc<ClosingSessions>>,
 }
 
 impl<P: Connection> CloseOnDrop<P> {
     pub(crate) fn new(conn: Closable<P>, hold: Hold) -> Self {
-        Self { conn: Some(conn), hold, runtime: runtime::Handle::try_current().ok(), lingers: false }
+        Self { conn: Some(conn), hold, runtime: runtime::Handle::try_current().ok(), closing: None }
     }
 
-    /// If this is dropped during a wait, its pool must not open another session while the server still has this one.
-    pub(crate) fn lingering(mut self) -> Self {
-        self.lingers = true;
+    /// If this is dropped during a wait, its session counts as one of these. For a connection that is owned.
+    pub(crate) fn counted_in(mut self, closing: Arc<ClosingSessions>) -> Self {
+        self.closing = Some(closing);
         self
     }
 
@@ -160,8 +159,11 @@ impl<P: Connection> Drop for CloseOnDrop<P> {
         if let Some(mut conn) = self.conn.take() {
             // The pool may have to replace it.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
-            mark_and_close(&mut conn);
-            conn.conn.discard(self.lingers && self.hold.may_be_waiting());
+            let closing = self.closing.as_ref().filter(|_| self.hold.may_be_waiting());
+            // Without a statement cache, only the pool closes the socket. A waiting session would not notice that behind an unread `KILL`.
+            let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::HeedsMark;
+            mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::hang_up });
+            conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
             log_line::dropped(&self.hold);
         }
     }
@@ -173,6 +175,11 @@ pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
+}
+
+/// Also kills the session, since a pool may ignore the mark. For a connection that holds no lock.
+pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
+    scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::hang_up))
 }
 
 /// Disarms it: nothing is in flight any more.

@@ -11,7 +11,7 @@ use super::{
     work::AsyncWork,
 };
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{idle_scope::idle_limit, nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
@@ -141,7 +141,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// On a network that goes silent, a ping fails only after 10 seconds. [`Watch::silent_for`] says how long there was no answer.
+    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits). [`Watch::silent_for`] says how
+    /// long there was no response.
     ///
     /// # Panics
     ///
@@ -153,7 +154,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         'a: 'c,
     {
         async move {
-            let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
+            let limit = idle_limit(self).unwrap_or(Duration::MAX);
+            let watch = Watch::new(Instant::now(), limit, "connection of a computation".to_owned());
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
         }
     }

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
+    pin::pin,
     time::Duration,
 };
 
@@ -75,9 +76,9 @@ impl NamedLock {
         &self,
         conn: C,
     ) -> impl Future<Output = Result<NamedLockGuard<C>, GuardError<C>>> + Send + use<C> {
-        let request = self.clone().into_request();
+        let lock = self.clone();
         async move {
-            let (names, request) = match request {
+            let (names, request) = match lock.into_request() {
                 Ok(request) => request,
                 Err(error) => return Err(GuardError { conn, error }),
             };
@@ -129,7 +130,8 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
             AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        transaction(self.0.conn(), work)
+        let scope = self.0.idle_scope();
+        async move { scope.run(pin!(transaction(self.0.conn(), work))).await }
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

@@ -49,9 +49,8 @@ use crate::{
 /// session turns out to live. The loss is noticed
 ///
 /// * within one interval, if the session was killed, the server has ended, or the connection was closed;
-/// * on a network that goes silent, 10 seconds after a ping, or after the session's `wait_timeout` if that is earlier: from then on,
-///   the server may have given the lock to another session. [`NamedLock::idle_limit`](crate::nonblocking::NamedLock::idle_limit) shortens it for the
-///   time of the guard.
+/// * in a network partition, when a ping reaches its [time limit](crate::docs::nonblocking#time-limits), and at the latest when the server may
+///   give the lock to another session: after the [idle limit](crate::docs::guards#the-idle-limit), or else the session's `wait_timeout`.
 ///
 /// # When it is dropped
 ///
@@ -169,7 +168,7 @@ impl<G> WatchedGuard<G> {
 
     /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
     ///
-    /// Awaits the answer to a ping that is under way, for at most 11 seconds.
+    /// Awaits the response to a ping that is under way, for its [time limit](crate::docs::nonblocking#time-limits) and one more second.
     ///
     /// # Panics
     ///

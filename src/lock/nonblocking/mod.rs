@@ -1,6 +1,7 @@
 //! The description of a lock, for async connections.
 
 pub(crate) mod cancel;
+pub(crate) mod closing;
 pub(crate) mod ext;
 pub(crate) mod guard;
 pub(crate) mod keep_alive;
@@ -266,9 +267,10 @@ impl NamedLock {
         for<'r> F: AsyncFnOnce(&'r mut C) -> T + AsyncWork<&'r mut C, T, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        let (names, request) = (self.0.locks().clone(), self.0.request());
+        let lock = self.clone();
         async move {
-            match section::begin(conn, names, request?).await {
+            let (names, request) = lock.into_request()?;
+            match section::begin(conn, names, request).await {
                 Ok(held_lock) => Ok(held_lock.run(work).await),
                 Err(failure) => Err(failure.with_holder().await.into_parts().1),
             }

@@ -2,6 +2,7 @@
 
 use std::{
     panic::resume_unwind,
+    pin::pin,
     time::{Duration, Instant},
 };
 
@@ -12,7 +13,7 @@ use super::{
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
 use crate::{
-    driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{close::Closable, idle_scope::IdleScope, nonblocking::Nonblocking, status::nonblocking as status},
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
@@ -89,7 +90,8 @@ impl<P: Connection> HeldLock<P> {
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        match caught(async { work(self.outer()).await }).await {
+        let outcome = self.idle_scope().run(pin!(caught(async { work(self.outer()).await }))).await;
+        match outcome {
             Ok(value) => self.finish(value).await.section,
             Err(panic) => {
                 self.finish(()).await;
@@ -119,6 +121,12 @@ impl<P: Connection> HeldLock<P> {
         self.armed.parts().0.conn.outer()
     }
 
+    /// Returns the scope in which to use the connection while the locks are held.
+    pub(crate) fn idle_scope(&mut self) -> IdleScope {
+        let limit = self.hold().idle_limit;
+        IdleScope::new(self.conn(), limit)
+    }
+
     pub(crate) fn locks(&self) -> &Names {
         self.armed.hold().names()
     }
@@ -129,9 +137,10 @@ impl<P: Connection> HeldLock<P> {
 
     /// Whether this session holds every lock.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
+        let scope = self.idle_scope();
         let (conn, hold) = self.armed.parts();
         let mut conn = poison_on_drop(conn.conn.connection());
-        let holds = hold.still_holds::<Nonblocking, _>(&mut **conn).await;
+        let holds = scope.run(pin!(hold.still_holds::<Nonblocking, _>(&mut **conn))).await;
         Ok(finished(conn, holds)?)
     }
 
@@ -169,9 +178,9 @@ impl<P: Connection> HeldLock<P> {
     }
 
     pub(crate) async fn finish<T>(mut self, value: T) -> Finished<P, T> {
-        let (waited, granted) = (self.waited, self.granted);
+        let (waited, granted, scope) = (self.waited, self.granted, self.idle_scope());
         let (conn, hold) = self.armed.parts();
-        let error = hold.release::<Nonblocking, _>(conn).await.err();
+        let error = scope.run(pin!(hold.release::<Nonblocking, _>(conn))).await.err();
         let held = granted.elapsed();
         hold.restore_timeouts::<Nonblocking, _>(conn).await;
         log_line::ended(hold, waited, held, error.as_ref());

@@ -143,7 +143,7 @@ where
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).extend(turns);
         let turns = Arc::downgrade(&self.turns);
         let mut watched = keep_alive::keep_alive(self, interval, shown, Self::still_holds)?;
-        // Otherwise no thread of this process would get the lock until the network speaks again.
+        // Otherwise no thread of this process would get the lock until the network recovers.
         watched.abandon = Box::new(move || {
             if let Some(turns) = turns.upgrade() {
                 turns.lock().unwrap_or_else(PoisonError::into_inner).clear();

@@ -193,8 +193,8 @@ where
     /// Acquires the lock, begins a transaction, runs `work`, commits, and only then releases the lock or hands it off: see
     /// [`NamedLock::run_transaction`].
     ///
-    /// The transaction takes six round trips: Diesel sends `BEGIN` and `COMMIT` by `batch_execute`, which
-    /// switches several statements at once on before each and off after it.
+    /// The transaction takes six round trips, or two with [`NamedLock::prepared_transaction`]: see
+    /// [Fewer round trips](crate::docs::transactions#fewer-round-trips).
     ///
     /// # Errors
     ///
@@ -254,8 +254,8 @@ where
 
     /// Like [`run`](Self::run), with `work` inside a transaction: see [`NamedLock::run_transaction`].
     ///
-    /// The transaction takes six round trips: Diesel sends `BEGIN` and `COMMIT` by `batch_execute`, which
-    /// switches several statements at once on before each and off after it.
+    /// The transaction takes six round trips, or two with [`NamedLock::prepared_transaction`]: see
+    /// [Fewer round trips](crate::docs::transactions#fewer-round-trips).
     ///
     /// # Errors
     ///

@@ -1,15 +1,12 @@
 //! An acquire that outlives its caller.
 //!
-//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is dropped, a task continues
-//! the acquire in the caller's turn, and passes the lock on to the next caller.
+//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is dropped while another
+//! one is queued, a task continues the acquire in the caller's turn, and passes the lock on to the next caller.
 
 use std::{mem, pin::Pin, sync::Arc, time::Duration};
 
 use scopeguard::ScopeGuard;
-use tokio::{
-    runtime::Handle,
-    time::{Instant, timeout},
-};
+use tokio::{runtime::Handle, time::timeout};
 
 use super::{
     Shared,
@@ -26,21 +23,21 @@ use crate::{
         },
         owned::Owned,
     },
-    name::slots::Wanted,
+    name::{LockName, slots::Wanted},
     pool::protocol::HandOffCount,
     section::{acquire::Request, hold::Hold},
     statement::backend::NamedLockBackend,
 };
 
-/// How often the task checks whether anybody still wants its lock.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A wait for several locks or permits could block a caller who needs only some of them.
+const LIMIT_FOR_SEVERAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
 
 /// The turn for the first name, if the section needs one, and those for the other names.
 pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
 
-/// Acquires the locks. If this future is dropped, a task takes `turns` and continues.
+/// Acquires the locks. If this future is dropped, a task may take `turns` and continue.
 pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: &Arc<Shared<P, DB>>,
     conn: P::Connection,
@@ -49,16 +46,33 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     turns: &mut Turns<P, DB>,
 ) -> Acquired<P::Connection> {
     let hands_off = shared.hand_offs.are_for(lock, &request);
-    let armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(lock.locks().clone())).lingering();
+    let armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(lock.locks().clone()))
+        .counted_in(shared.closing.clone());
     // A future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(finish(shared.clone(), lock.clone(), mem::take(turns), hands_off, pending));
+        let name = &lock.names()[0];
+        if turns.0.is_some()
+            && shared.queue.waiting(name) > 0
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let wait = finish(shared.clone(), lock.clone(), mem::take(turns), hands_off, pending);
+            shared.inherited.spawn(&runtime, name, wait);
+            // The last caller may have left in the meantime.
+            shared.end_unwanted_wait(name);
         }
     });
     let acquired = pending.as_mut().await;
     drop(ScopeGuard::into_inner(pending));
     acquired
+}
+
+impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
+    /// Call it after a caller has left the queue without its turn.
+    pub(super) fn end_unwanted_wait(&self, name: &LockName) {
+        if self.queue.waiting(name) == 0 {
+            self.inherited.end(name);
+        }
+    }
 }
 
 async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
@@ -68,17 +82,12 @@ async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     hands_off: bool,
     mut pending: Pin<Box<impl Future<Output = Acquired<P::Connection>>>>,
 ) {
-    // A wait for several locks or permits could block a caller who needs only some of them.
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
-    // The connection may be dead, and no caller could cancel this wait.
-    let until = Instant::now() + ANSWER_LIMIT;
-    let held_lock = loop {
-        match timeout(CHECK_INTERVAL, &mut pending).await {
-            Ok(Ok(held_lock)) => break held_lock,
-            Ok(Err(failure)) => return drop(failure.into_parts()),
-            Err(_) if is_single && Instant::now() < until && shared.queue.waiting(&lock.names()[0]) > 0 => {}
-            Err(_) => return,
-        }
+    // Even a wait for one lock has a limit, because its connection may be dead.
+    let held_lock = match timeout(if is_single { ANSWER_LIMIT } else { LIMIT_FOR_SEVERAL }, &mut pending).await {
+        Ok(Ok(held_lock)) => held_lock,
+        Ok(Err(failure)) => return drop(failure.into_parts()),
+        Err(_) => return,
     };
     let kill_on_drop = KillOnDrop::new(&shared, held_lock.session(), held_lock.locks());
     PooledLock { held_lock, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
+    pin::pin,
     time::Duration,
 };
 
@@ -81,7 +82,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
             + 'a,
         'a: 'c,
     {
-        transaction(self.pooled.held_lock.conn(), work)
+        let scope = self.pooled.held_lock.idle_scope();
+        async move { scope.run(pin!(transaction(self.pooled.held_lock.conn(), work))).await }
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

@@ -6,10 +6,10 @@ use tokio::{runtime::Handle, time::timeout};
 
 use super::{Shared, connection_pool::ConnectionPool};
 use crate::{
-    driver::{close::Closable, nonblocking::Nonblocking, status::nonblocking as status},
+    driver::{close::Closable, nonblocking::Nonblocking},
     lock::{
         nonblocking::{
-            cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection},
+            cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection, kill_on_drop},
             section::{Finished, HeldLock},
         },
         owned::Owned,
@@ -69,7 +69,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     /// Ends the section after a panic of the closure, whose raw SQL may have left a transaction in the session.
     pub(super) async fn end_after_panic(self) {
         let close = |mut conn| {
-            status::mark_broken(&mut conn);
+            drop(kill_on_drop(&mut conn));
             P::Connection::close(conn);
         };
         let _ = self.end_and((), close).await;

@@ -4,6 +4,7 @@ pub(crate) mod acquire;
 pub(crate) mod connection_pool;
 pub(crate) mod guard;
 pub(crate) mod hand_off;
+mod inherited;
 pub(crate) mod section;
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
@@ -11,11 +12,11 @@ use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 use diesel::mysql::Mysql;
 
 pub use self::{connection_pool::ConnectionPool, guard::PooledGuard};
-use self::{hand_off::HandOff, section::PooledSection};
+use self::{hand_off::HandOff, inherited::InheritedWaits, section::PooledSection};
 use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     error::NamedLockError,
-    lock::nonblocking::{NamedLock, work::AsyncWork},
+    lock::nonblocking::{NamedLock, closing::ClosingSessions, work::AsyncWork},
     name::LockName,
     queue::{line::Queue, tasks::Tasks},
     section::outcome::{Section, if_free},
@@ -52,7 +53,8 @@ use crate::{
 ///
 /// # If a future is dropped
 ///
-/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its connection.
+/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its connection. If there is
+/// no next task, the connection is closed.
 /// The session of a running section is killed, by a second connection of the pool if its statement still runs.
 /// Then it is the next task's turn. See [Cancellation](super#cancellation).
 ///
@@ -74,6 +76,8 @@ struct Shared<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     queue: Queue<LockName, HandOff<P, DB>, Tasks>,
     pool: P,
     hand_offs: HandOffs,
+    inherited: InheritedWaits,
+    closing: Arc<ClosingSessions>,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
@@ -317,7 +321,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
     #[must_use]
     pub fn build(self) -> NamedLockPool<P, DB> {
         let Self { pool, hand_offs, .. } = self;
-        NamedLockPool(Arc::new(Shared { queue: Queue::new(), pool, hand_offs }))
+        let (inherited, closing) = Default::default();
+        NamedLockPool(Arc::new(Shared { queue: Queue::new(), pool, hand_offs, inherited, closing }))
     }
 }
 

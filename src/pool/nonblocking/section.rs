@@ -4,10 +4,12 @@ use std::{
     any::Any,
     io,
     panic::resume_unwind,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use scopeguard::ScopeGuard;
 use tokio::time::timeout;
 
 use super::{
@@ -56,7 +58,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
-        let outcome = caught(async { work(pooled.held_lock.conn()).await }).await;
+        let scope = pooled.held_lock.idle_scope();
+        let outcome = scope.run(pin!(caught(async { work(pooled.held_lock.conn()).await }))).await;
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
@@ -71,12 +74,15 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
-        let outcome = caught(transaction(pooled.held_lock.conn(), work)).await;
+        let scope = pooled.held_lock.idle_scope();
+        let outcome = scope.run(pin!(caught(transaction(pooled.held_lock.conn(), work)))).await;
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
     /// Waits until it is its turn and the lock is held.
     pub(super) async fn enter(mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
+        // The future may have been created long before this first poll.
+        self.request.deadline = self.lock.timeout.start();
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
         let pooled = pooled.inspect_err(|error| hand_offs.report_failure(names, error))?;
@@ -114,7 +120,11 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         takes_hand_off: bool,
     ) -> Result<(Turn<P, DB>, Option<HandOff<P, DB>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
+        let leaving = scopeguard::guard((), |()| self.shared.end_unwanted_wait(name));
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_hand_off).await;
+        if turn.is_some() {
+            ScopeGuard::into_inner(leaving);
+        }
         // Without the lock, a turn that comes when the time is up is of no use.
         let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_expired());
         turn.ok_or_else(|| timed_out_in_queue(name, deadline, self.shared.queue.holder(name)))

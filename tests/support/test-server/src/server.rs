@@ -148,7 +148,13 @@ impl Server {
     ///
     /// When it is not a private server.
     pub fn start_again(&mut self) -> io::Result<()> {
+        self.start_again_with(&[])
+    }
+
+    /// Like [`start_again`](Self::start_again), with more options from now on.
+    pub fn start_again_with(&mut self, options: &[&str]) -> io::Result<()> {
         let private = self.private.as_mut().expect("a private server");
+        private.again.serve.extend(options.iter().map(|&option| option.to_owned()));
         // Of a server that was killed. MySQL takes its process for alive, until the keeper waits for it.
         let _ = fs::remove_file(private.folder.path().join("socket.lock"));
         let keeper = Keeper::start(&private.folder, &private.again)?;

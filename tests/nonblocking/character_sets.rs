@@ -1,0 +1,42 @@
+//! Names, keys and error texts are the same bytes on both drivers, whatever `SET NAMES` says.
+
+use diesel_async::SimpleAsyncConnection;
+use diesel_named_lock::{
+    NamedLockExt as _, fence,
+    job::SingletonJob,
+    migration::{MIGRATIONS, MigrationExt},
+    nonblocking::{self, NamedLock},
+};
+use testkit::{
+    database::database,
+    nonblocking::connect,
+    world::{SOON, fresh, holder},
+};
+
+#[tokio::test]
+async fn an_async_session_with_another_character_set_shares_locks_tokens_and_jobs_with_an_ordinary_one() {
+    const TEXT: &str = "zäh ソ能表";
+    let database = database();
+    let mut ordinary = database.connect();
+    ordinary.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    for charset in ["utf8mb4", "latin1", "ascii", "gbk", "sjis", "binary"] {
+        let (name, mut conn) = (fresh(TEXT), connect().await);
+        conn.batch_execute(&format!("USE {}; SET NAMES {charset}", database.name)).await.unwrap();
+
+        let first = ordinary.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap();
+        let mut guard = NamedLock::new(&name).unwrap().acquire(conn).await.unwrap();
+        assert_eq!(holder(&name), Some(guard.connection_id().get()), "{charset}");
+        let token = nonblocking::fence::next_token(&mut *guard, &name).await.unwrap();
+        assert!(token > first, "{charset}");
+        guard.transaction(async |conn| nonblocking::fence::check(conn, name.clone(), token).await).await.unwrap();
+        let mut conn = guard.release().await.unwrap();
+
+        let job = SingletonJob::new(&name).unwrap().once_for(TEXT).lock_per_key();
+        let failing = nonblocking::job::SingletonJob::from(job.clone());
+        failing.run(&mut conn, async |_| Err::<(), _>(anyhow::anyhow!(TEXT))).await.unwrap_err();
+        for job in [job, SingletonJob::new(&name).unwrap()] {
+            let state = job.status(&mut ordinary).unwrap().expect(charset).state;
+            assert!(format!("{state:?}").contains(TEXT), "{charset}: {state:?}");
+        }
+    }
+}

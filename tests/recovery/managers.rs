@@ -1,0 +1,37 @@
+//! A pool whose manager ignores the mark of a broken connection stays usable.
+
+use diesel_async::AsyncConnection;
+use diesel_named_lock::nonblocking;
+use testkit::world::*;
+
+use crate::fixture::*;
+
+struct NeverBroken<M>(M);
+
+impl<M: bb8::ManageConnection> bb8::ManageConnection for NeverBroken<M> {
+    type Connection = M::Connection;
+    type Error = M::Error;
+
+    async fn connect(&self) -> Result<M::Connection, M::Error> {
+        self.0.connect().await
+    }
+
+    async fn is_valid(&self, conn: &mut M::Connection) -> Result<(), M::Error> {
+        self.0.is_valid(conn).await
+    }
+
+    fn has_broken(&self, _: &mut M::Connection) -> bool {
+        false
+    }
+}
+
+#[tokio::test]
+async fn after_a_panic_in_an_async_pool() {
+    let manager = NeverBroken(testkit::nonblocking::Manager::new(server().tcp_url()));
+    let pool = bb8::Pool::builder().max_size(1).build_unchecked(manager);
+    let locks = nonblocking::pool::NamedLockPool::new(pool.clone());
+    let section =
+        async move { locks.with_named_lock(fresh("panic"), SOON, async |_| -> Outcome { panic!("on purpose") }).await };
+    tokio::spawn(section).await.unwrap_err();
+    pool.get().await.unwrap().transaction(async |_| Outcome::Ok(())).await.unwrap();
+}

@@ -1,0 +1,91 @@
+//! A quorum as its guide sets it up, with other callers on other names.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Barrier, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use diesel::connection::SimpleConnection;
+use diesel_named_lock::{
+    NamedLock,
+    quorum::{Quorum, QuorumError},
+};
+use r2d2::{ManageConnection, Pool};
+use test_server::Server;
+use testkit::{
+    clusters::{resume, side_by_side, start, stop},
+    ignoring::{assert_healthy, ignoring_pool},
+    world::*,
+};
+
+use crate::fixture::*;
+
+const IDLE_LIMIT: u32 = 12;
+const ANSWER_WITHIN: u32 = 4;
+
+fn pools(servers: &[Server; 3]) -> [Pool<Manager>; 3] {
+    servers.each_ref().map(|server| r2d2_of(server.url(), 10))
+}
+
+fn quorum_of<M: ManageConnection<Connection = DbConnection>>(pools: &[Pool<M>; 3]) -> Quorum<M> {
+    let [a, b, c] = pools.clone();
+    Quorum::builder().node("a", a).node("b", b).node("c", c).answer_within(ANSWER_WITHIN * SECOND).build().unwrap()
+}
+
+fn lock(name: &str, timeout: Duration) -> NamedLock {
+    NamedLock::new(name).unwrap().idle_limit(IDLE_LIMIT * SECOND).timeout(timeout)
+}
+
+#[test]
+fn every_lock_is_free_in_time_if_hung_callers_fill_the_pool_of_a_frozen_home() {
+    let (servers, names) = (side_by_side(|_| start(&[])), [(); 9].map(|()| fresh("frozen")));
+    let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
+    // After a busy moment, the pools have all their connections.
+    drop([(); 10].map(|()| quorum.acquire(&lock(&fresh("busy"), Duration::ZERO)).unwrap()));
+    let ((begun, has_begun), frozen) = (mpsc::channel(), Barrier::new(names.len() + 1));
+    let hang = |name| {
+        quorum.run(&lock(name, PATIENCE), |conn| {
+            begun.send(()).unwrap();
+            frozen.wait();
+            let _ = conn.batch_execute("DO 1");
+            Ok::<_, QuorumError>(())
+        })
+    };
+    thread::scope(|scope| {
+        let hung = names.each_ref().map(|name| scope.spawn(|| hang(name)));
+        has_begun.iter().take(names.len()).for_each(drop);
+        stop(&servers[0]);
+        frozen.wait();
+        let deadline = Instant::now() + stated(2 * IDLE_LIMIT + 4 * ANSWER_WITHIN);
+        let next =
+            names.iter().try_for_each(|name| elsewhere.acquire(&lock(name, deadline - Instant::now())).map(drop));
+        resume(&servers[0]);
+        next.expect("the other two nodes are a majority");
+        for outcome in hung.map(|section| section.join().unwrap()) {
+            assert!(matches!(outcome, Err(QuorumError::Lost { .. })), "{outcome:?}");
+        }
+    });
+}
+
+#[test]
+fn a_healthy_home_with_a_full_pool_is_no_loss() {
+    let servers = side_by_side(|_| start(&[]));
+    let pools = pools(&servers);
+    let (quorum, _others) = (quorum_of(&pools), [(); 9].map(|()| pools[0].get().unwrap()));
+    let long = format!("DO SLEEP({})", 2 * IDLE_LIMIT);
+    quorum.run(&lock(&fresh("full"), SOON), |conn| Ok::<_, QuorumError>(conn.batch_execute(&long)?)).unwrap();
+}
+
+#[test]
+fn pools_that_ignore_the_mark_of_a_broken_connection_work_after_a_panic_and_after_a_lost_node() {
+    let (servers, name) = (side_by_side(|_| start(&[])), fresh("ignored"));
+    let pools = servers.each_ref().map(|server| ignoring_pool(server.url()));
+    let (quorum, lock) = (quorum_of(&pools), lock(&name, SOON));
+    catch_unwind(AssertUnwindSafe(|| quorum.run(&lock, |_| -> Result<(), QuorumError> { panic!("on purpose") })))
+        .unwrap_err();
+    pools.iter().for_each(assert_healthy);
+    quorum.run(&lock, |conn| Ok::<_, QuorumError>(release_lock(conn, &name))).expect("two of three");
+    pools.iter().for_each(assert_healthy);
+}

@@ -1,0 +1,114 @@
+//! An async holder survives a network that stalls for a part of its idle limit.
+
+use std::{sync::Arc, time::Duration};
+
+use diesel_named_lock::{
+    NamedLockError,
+    job::{JobError, JobOutcome},
+    migration::{MIGRATIONS, MigrationExt},
+    nonblocking::{NamedLock, NamedLockExt, job::SingletonJob, leadership::LeaderElection, pool::NamedLockPool},
+};
+use testkit::{database::database, proxy::Proxy, world::*};
+use tokio::{
+    task::JoinHandle,
+    time::{self, Instant, sleep},
+};
+
+use crate::fixture::*;
+
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
+
+/// The task ends with the stall, 15 seconds after the client has sent something.
+fn stall(proxy: &Arc<Proxy>) -> JoinHandle<()> {
+    proxy.silence();
+    let proxy = proxy.clone();
+    tokio::task::spawn_blocking(move || {
+        proxy.until_withheld();
+        std::thread::sleep(15 * SECOND);
+        proxy.resume();
+    })
+}
+
+async fn connection() -> (Arc<Proxy>, AsyncDbConnection) {
+    let proxy = Arc::new(Proxy::to(server()));
+    (proxy.clone(), establish(proxy.url()).await.unwrap())
+}
+
+fn lock() -> NamedLock {
+    NamedLock::new(fresh("stalled")).unwrap().idle_limit(IDLE_LIMIT)
+}
+
+#[tokio::test]
+async fn a_job_runs_once_with_a_stall_in_its_middle_and_one_at_its_end() {
+    let (proxy, database) = (Arc::new(Proxy::to(server())), database());
+    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let mut conn = establish(&url_through(&proxy, &database)).await.unwrap();
+    let job = SingletonJob::new(fresh("stalled")).unwrap().once_for(1).idle_limit(IDLE_LIMIT);
+    let outcome = job.run_kept_alive(&mut conn, async |watch, _| {
+        stall(&proxy).await.unwrap();
+        until(SOON, "a ping", || watch.is_lost() || watch.silent_for() < 5 * SECOND).await;
+        stall(&proxy);
+        Ok::<_, JobError>(watch.is_lost())
+    });
+    assert_eq!(outcome.await.unwrap(), JobOutcome::Ran(false));
+    assert!(matches!(job.run(&mut conn, async |_| Ok::<_, JobError>(())).await, Ok(JobOutcome::NotDue { .. })));
+}
+
+#[tokio::test]
+async fn a_guard_survives_while_it_is_watched_and_at_its_release() {
+    let (proxy, conn) = connection().await;
+    let watched = lock().acquire(conn).await.unwrap().keep_alive(SECOND).await.unwrap();
+    stall(&proxy).await.unwrap();
+    assert!(!watched.is_lost());
+    let guard = watched.into_guard().await;
+    stall(&proxy);
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_leader_survives() {
+    let proxy = Arc::new(Proxy::to(server()));
+    let url = proxy.url().to_owned();
+    let election = LeaderElection::new(fresh("stalled"), move || establish(&url)).unwrap().idle_limit(IDLE_LIMIT);
+    let leader = election.campaign(SOON).await.unwrap();
+    stall(&proxy).await.unwrap();
+    assert!(leader.is_leader());
+    leader.resign().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_check_in_a_nested_section_of_a_pool_survives() {
+    let (proxy, inner) = (Arc::new(Proxy::to(server())), fresh("inner"));
+    let (locks, lock) = (NamedLockPool::new(bb8_of(proxy.url(), 10)), lock());
+    let holds = locks.run(&lock, async |conn| {
+        conn.with_named_lock(inner.clone(), SOON, async |conn| {
+            stall(&proxy);
+            conn.still_holds(inner).await
+        })
+        .await
+    });
+    assert!(holds.await.unwrap());
+}
+
+/// Tokio's clock is paused, so the times are exact on any machine.
+#[tokio::test]
+async fn a_holder_gives_up_after_two_thirds_of_its_idle_limit_and_its_other_connections_after_ten_seconds() {
+    let (proxy, mut conn) = connection().await;
+    let mut other = establish(proxy.url()).await.unwrap();
+    let outcome = lock().run(&mut conn, async |conn| {
+        proxy.silence();
+        time::pause();
+        let start = Instant::now();
+        conn.keep_alive_while(SECOND, async |watch| {
+            other.still_holds("other").await.unwrap_err();
+            assert_eq!(start.elapsed().as_secs(), 10);
+            while !watch.is_lost() {
+                sleep(SECOND / 10).await;
+            }
+            assert_eq!(start.elapsed().as_secs(), 40);
+        })
+        .await;
+        Ok(())
+    });
+    assert!(matches!(outcome.await, Err(NamedLockError::Lost { .. })));
+}
