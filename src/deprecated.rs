@@ -8,7 +8,9 @@ use std::time::Duration;
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 #[cfg(feature = "migrations")]
+#[doc(hidden)]
 pub use crate::migration::{MIGRATIONS, MigrationExt};
+#[doc(hidden)]
 pub use crate::{
     driver::status::NamedLockConnection as MysqlSession,
     fence::FencingToken,
@@ -32,14 +34,18 @@ use crate::{
 };
 
 #[deprecated(since = "0.2.0", note = "use `SessionInfo`")]
+#[doc(hidden)]
 pub type Holder = SessionInfo;
 
 #[deprecated(since = "0.2.0", note = "use `IdleLimit`")]
+#[doc(hidden)]
 pub type AbandonAfter = IdleLimit;
 
 #[deprecated(since = "0.2.0", note = "use `InvalidIdleLimit`")]
+#[doc(hidden)]
 pub type InvalidBound = InvalidIdleLimit;
 
+#[doc(hidden)]
 pub trait FenceExt: MysqlSession {
     #[deprecated(since = "0.2.0", note = "use `fence::next_token`")]
     fn with_fenced_lock<N, T, E, F>(&mut self, name: N, timeout: Duration, work: F) -> Result<T, E>

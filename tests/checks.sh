@@ -44,6 +44,7 @@ check_the_rest() {
     done
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
+    step "floors: formatting" rustfmt --check --edition 2024 tests/compat/floors/{shop/src,async/examples}/*.rs
     step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
     step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
     for server in "${servers[@]}"; do
@@ -84,7 +85,7 @@ check_package() {
     else
         untested "Rust $rust: rustup can't install it"
     fi
-    step "the package with the oldest dependencies" package_with_oldest_dependencies
+    step "the program with the oldest dependencies" program_with_oldest_dependencies
     check_dependencies
     check_compatibility
     rm -rf "$package"
@@ -98,11 +99,11 @@ unpack_package() {
 # The library and the program only: the tests' dependencies need a newer Rust.
 package_with_oldest_rust() { RUSTUP_TOOLCHAIN=$rust check_unpacked oldest-rust; }
 
-# Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing is
-# compiled that way. The feature `mariadb` is removed, since a lock file covers all features, and that one needs Diesel 2.4.
-package_with_oldest_dependencies() {
-    sed -i '/^mariadb = \[/,/\]/d' "$package/Cargo.toml"
-    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies
+# What the program adds to the library, in the lowest versions that Cargo.toml allows. The option is one of the nightly Cargo's; nothing
+# is compiled that way. The floors of the library, and so of mysql_async, are in tests/floors.sh.
+program_with_oldest_dependencies() {
+    sed -nE '/^cli = \[/,/\]/ s/.*"dep:(.*)",/\1/p' Cargo.toml | grep -vx mysql_async |
+        (cd "$package" && RUSTC_BOOTSTRAP=1 xargs cargo update -Z direct-minimal-versions) && check_unpacked oldest-dependencies
 }
 
 check_unpacked() { (cd "$package" && cargo check --locked --lib --bins --all-features --target-dir "$target/$1"); }
@@ -121,11 +122,11 @@ check_dependencies() {
     fi
 }
 
-# As a minor release, since the step from 0.1 to 0.2 would otherwise excuse every break.
+# As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
 check_compatibility() {
     if need_tool cargo-semver-checks; then
-        step "compatibility with 915f84b" cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 915f84b --release-type minor
+        step "compatibility with 54a3d8e" cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 54a3d8e --release-type minor
     else
-        untested "compatibility with 915f84b: cargo-semver-checks can't be installed"
+        untested "compatibility with 54a3d8e: cargo-semver-checks can't be installed"
     fi
 }

@@ -370,3 +370,17 @@ for loader in "\$root"/usr/lib/*/ld-linux*; do :; done
 exec "\$loader" --library-path "\${loader%/*}:\$root/usr/lib/mysql-router" "\$root/$1" "\$@"
 END_OF_SCRIPT
 }
+
+# Prints the first block of code in the page $1 that contains $2.
+block() {
+    awk -v text="$2" '
+        /^```/ { if (inside && index(code, text)) { printf "%s", code; found = 1; exit } inside = !inside; code = ""; next }
+        { code = code $0 "\n" }
+        END { exit !found }' "${CLONE:-.}/$1"
+}
+
+# Starts the server $1, and sets `url` to its URL over TCP. It ends with its standard input, and so with the calling subshell.
+start_server() {
+    coproc "$target/debug/test-server" "$1"
+    for _ in 1 2 3; do read -r url <&"${COPROC[0]}"; done
+}

@@ -16,14 +16,16 @@ expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:
 packages=(--package diesel-named-lock --package test-server)
 cores=$(getconf _NPROCESSORS_ONLN)
 workers=6
+feature_options=(--all-features)
 client=
+application=
 planned=()
 
 # Builds the suites of these names, with the client library $client, and lists them in `built`.
 build() {
     say "building the tests${client:+ with the $client client library}, which takes minutes the first time"
     cargo build --quiet --message-format json-render-diagnostics "${packages[@]}" --bins "${@/#/--test=}" \
-        --all-features ${client:+--features "mysqlclient-sys/$client"} |
+        "${feature_options[@]}" ${client:+--features "mysqlclient-sys/$client"} |
         sed -nE 's/.*"kind":\["test"\].*"name":"([^"]*)".*"executable":"([^"]*)".*/\1 \2/p' >"$logs/programs"
     read -ra built <<<"$(cut -d' ' -f1 "$logs/programs" | tr '\n' ' ')"
     [ ${#built[@]} -gt 0 ] || fail "cargo has built no test program"
@@ -35,7 +37,7 @@ plan() {
     if [ "$server" != given ]; then
         title=$("$target/debug/test-server" "$server") || fail "the server $server doesn't start"
         # Its first line begins with the product and the version.
-        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}
+        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}
     fi
     for suite in "${@:3}"; do planned+=("$server|$title|$suite|$options"); done
 }
@@ -82,7 +84,7 @@ finish_suites() {
 run_suite() {
     local server title suite options log passed failed status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
-    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}-$suite.log
+    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
     # shellcheck disable=SC2086 # The options are words.
     TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} "$(sed -n "s/^$suite //p" "$logs/programs")" \

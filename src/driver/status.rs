@@ -32,7 +32,10 @@ use crate::statement::backend::NamedLockBackend;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",
-    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)",
+    note = "for a `MultiConnection`, or a struct around a connection, use `NamedLock::run_within`",
+    note = "in generic code, write the bound `C: NamedLockConnection`, or `C: MigrationExt` for migrations",
+    note = "`acquire` takes the connection by value; for a borrowed one, use `run`",
+    note = "for `diesel-async`, use the module `nonblocking` (feature `async`), and for migrations its `AsyncConnectionWrapper`",
     note = "for `MariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
 )]
 pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: LoadConnection<Backend = DB> {}
@@ -45,7 +48,10 @@ impl<C: AnyConnection> NamedLockConnection<C::Backend> for C {}
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",
-    note = "for a connection of `diesel-async`, use the module `nonblocking` (feature `async`)",
+    note = "for a `MultiConnection`, or a struct around a connection, use `NamedLock::run_within`",
+    note = "in generic code, write the bound `C: NamedLockConnection`, or `C: MigrationExt` for migrations",
+    note = "`acquire` takes the connection by value; for a borrowed one, use `run`",
+    note = "for `diesel-async`, use the module `nonblocking` (feature `async`), and for migrations its `AsyncConnectionWrapper`",
     note = "for `MariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
 )]
 pub trait AnyConnection: LoadConnection<Backend: NamedLockBackend> {}

@@ -37,6 +37,7 @@ impl<ST, R: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb>> FromRow<ST> for R {
 /// `Mysql`, and with the feature `mariadb` also `Mariadb`. It is sealed by not being exported.
 #[diagnostic::on_unimplemented(
     message = "named locks are not available on Diesel's backend `{Self}`",
+    note = "for a `MultiConnection`, use `NamedLock::run_within`, and run migrations on its MySQL variant",
     note = "for `MariadbConnection` or `AsyncMariadbConnection`, enable the feature `mariadb` of diesel-named-lock"
 )]
 pub trait NamedLockBackend:

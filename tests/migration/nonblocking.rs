@@ -3,13 +3,14 @@
 use std::fs;
 
 use diesel::prelude::*;
-use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
+use diesel_async::{async_connection_wrapper::AsyncConnectionWrapper, pooled_connection::bb8::Pool};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
 use diesel_named_lock::migration::{MigrationError, MigrationExt, database_lock};
 use tempfile::TempDir;
 use testkit::{
     backend::AsyncDbConnection,
     database::{Database, database},
+    nonblocking::{Manager, number},
     world::{SOON, assert_free, assert_free_soon},
 };
 use tokio::task::spawn_blocking;
@@ -24,12 +25,13 @@ fn migrations(all: &[(&str, &str)]) -> TempDir {
     folder
 }
 
+pub fn wrapper(url: &str) -> AsyncConnectionWrapper<AsyncDbConnection> {
+    AsyncConnectionWrapper::establish(url).expect("a connection")
+}
+
 async fn migrate(database: &Database, migrations: &TempDir) -> Result<usize, MigrationError> {
     let (url, source) = (database.tcp_url(), FileBasedMigrations::from_path(migrations.path()).unwrap());
-    let migrated = spawn_blocking(move || {
-        let mut conn = AsyncConnectionWrapper::<AsyncDbConnection>::establish(&url).expect("a connection");
-        Ok(conn.run_pending_migrations_locked(source, SOON)?.len())
-    });
+    let migrated = spawn_blocking(move || Ok(wrapper(&url).run_pending_migrations_locked(source, SOON)?.len()));
     migrated.await.expect("no panic")
 }
 
@@ -69,4 +71,15 @@ async fn one_that_fails_tells_the_version_and_the_lock_is_free() {
         other => panic!("{other:?}"),
     }
     assert_free_soon(&lock_name(&database));
+}
+
+#[tokio::test]
+async fn a_wrapped_checkout_returns_to_its_pool_restored() {
+    let (database, migrations) = (database(), migrations(&[("1", "SET foreign_key_checks = 0")]));
+    let pool = Pool::builder().max_size(1).build(Manager::new(database.tcp_url())).await.unwrap();
+    let mut conn = AsyncConnectionWrapper::<_>::from(pool.get_owned().await.unwrap());
+    let source = FileBasedMigrations::from_path(migrations.path()).unwrap();
+    spawn_blocking(move || conn.run_pending_migrations_locked(source, SOON)).await.unwrap().unwrap();
+    assert_eq!(number(&mut pool.get().await.unwrap(), "SELECT @@foreign_key_checks AS number").await, 1);
+    assert_eq!(pool.state().statistics.connections_created, 1);
 }

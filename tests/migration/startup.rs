@@ -3,22 +3,15 @@
 use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockError,
     migration::{MIGRATIONS, MigrationError, MigrationExt},
 };
-use testkit::{
-    backend::{AsyncDbConnection, Db},
-    formats::*,
-    world::*,
-};
+use testkit::{backend::Db, formats::*, world::*};
 
+#[cfg(feature = "async")]
+use crate::nonblocking::wrapper;
 use crate::stage::*;
-
-fn wrapper(database: &Database) -> AsyncConnectionWrapper<AsyncDbConnection> {
-    AsyncConnectionWrapper::establish(&database.tcp_url()).unwrap()
-}
 
 fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
     for is_crate in [is_crate_first, !is_crate_first] {
@@ -41,24 +34,26 @@ fn one_pooled_connection_runs_both_sets_in_any_order() {
     }
 }
 
+#[cfg(feature = "async")]
 #[test]
 fn one_async_wrapper_runs_both_sets_in_any_order() {
     for is_crate_first in [true, false] {
         let database = database_of(FIRST_RELEASE);
-        run_both(&mut wrapper(&database), is_crate_first);
+        run_both(&mut wrapper(&database.tcp_url()), is_crate_first);
         assert_eq!(number(&mut database.connect(), "SELECT COUNT(checks) AS number FROM named_lock_fences"), Some(2));
     }
 }
 
+#[cfg(feature = "async")]
 #[test]
 fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
     let database = database_of(FIRST_RELEASE);
     let mut old = database.connect();
     old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
-    let outcome = wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON);
+    let outcome = wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, SOON);
     assert!(matches!(outcome, Err(MigrationError::Failed { .. })), "{outcome:?}");
     old.batch_execute("COMMIT").unwrap();
-    assert_eq!(wrapper(&database).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 2);
+    assert_eq!(wrapper(&database.tcp_url()).run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 2);
 }
 
 #[test]

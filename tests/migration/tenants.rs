@@ -5,7 +5,6 @@ use diesel::{
     dsl::count_star,
     prelude::*,
 };
-use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockError, NamedLockExt,
     fence::{self, FenceError},
@@ -13,7 +12,7 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
 };
 use testkit::{
-    backend::{AsyncDbConnection, Db, DbConnection},
+    backend::{Db, DbConnection},
     striking::Striking,
     world::*,
 };
@@ -23,7 +22,8 @@ use crate::stage::*;
 #[test]
 fn migrations_jobs_and_tokens_are_those_of_the_current_database() {
     serve_three_tenants(&mut connect());
-    serve_three_tenants(&mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(server().tcp_url()).unwrap());
+    #[cfg(feature = "async")]
+    serve_three_tenants(&mut crate::nonblocking::wrapper(server().tcp_url()));
 }
 
 fn serve_three_tenants(conn: &mut impl MigrationExt<Db>) {

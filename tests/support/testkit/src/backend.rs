@@ -6,5 +6,5 @@ pub use diesel::mariadb::{Mariadb as Db, MariadbConnection as DbConnection};
 pub use diesel::mysql::{Mysql as Db, MysqlConnection as DbConnection};
 #[cfg(mariadb_backend)]
 pub use diesel_async::AsyncMariadbConnection as AsyncDbConnection;
-#[cfg(all(not(mariadb_backend), feature = "all-connections"))]
+#[cfg(all(not(mariadb_backend), feature = "async"))]
 pub use diesel_async::AsyncMysqlConnection as AsyncDbConnection;

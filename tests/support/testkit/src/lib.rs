@@ -7,7 +7,7 @@ pub mod database;
 pub mod formats;
 pub mod ignoring;
 pub mod logged;
-#[cfg(feature = "all-connections")]
+#[cfg(feature = "async")]
 pub mod nonblocking;
 pub mod program;
 pub mod proxy;

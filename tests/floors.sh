@@ -1,0 +1,62 @@
+# shellcheck shell=bash
+# The library with the oldest dependencies that it admits, in copies of the applications of tests/compat/floors. They get the crate
+# from the last commit. To be sourced by tests/run.
+
+test_floors() {
+    local server floors=$target/floors
+    pkg-config --exists sqlite3 || install_packages "SQLite, for an application with two backends" libsqlite3-dev
+    rm -rf "$floors"/{async,clone,shop} && mkdir -p "$floors"
+    cp -R tests/compat/floors/{async,shop} "$floors" && ln -s "$PWD" "$floors/clone"
+
+    step "the crate is added without changing a locked package" add_to_shop
+    test_in shop "" behaviour job migration
+    step "floors: lints" cargo clippy --manifest-path "$floors/shop/Cargo.toml" --target-dir "$floors" -- -D warnings
+    step "an existing application on SQLite" sells_down_to 41 1 :memory:
+    for server in "${servers[@]}"; do step "three instances of an existing application on $server" run_shop_on "$server"; done
+
+    cargo add --quiet --manifest-path "$floors/async/Cargo.toml" diesel-named-lock --git "file://$PWD" --features bb8,deadpool,migrations
+    test_in async async nonblocking job migration
+    step "the compiler's hints" check_hints
+}
+
+add_to_shop() (
+    commands=$(block README.md 'cargo add' && block docs/migrations.md 'cargo add')
+    export REPO=file://$PWD
+    cd "$floors/shop" && before=$(locked_packages) && bash -ec "$commands" && cargo fetch &&
+        diff <(echo "$before") <(locked_packages | grep -v '^diesel-named-lock ')
+)
+
+locked_packages() { awk -F '"' '/^name = / { name = $2 } /^version = "/ { print name, $2 }' Cargo.lock; }
+
+# $1: an application; $2: its features; then suites.
+test_in() {
+    local server application=$1 packages=(--manifest-path "$floors/$1/Cargo.toml" --target-dir "$floors") feature_options=(--features "$2")
+    cat tests/compat/floors/suites.toml >>"$floors/$1/Cargo.toml"
+    build "${@:3}"
+    for server in "${servers[@]}"; do plan "$server" "${expensive_tests[*]/#/--skip }" "${built[@]}"; done
+    start_suites
+    finish_suites
+}
+
+run_shop_on() (
+    start_server "$1" && sells_down_to 1 3 "$url"
+)
+
+# $2 instances on the URL $3 migrate, seed and report once in all, and sell each of the items from 60 down to $1 once.
+sells_down_to() {
+    seq "$2" | DATABASE_URL=$3 xargs -n 1 -P "$2" "$floors/debug/shop" | sort -n |
+        diff - <(printf '%s\n' migrated 'reported 1 product' seeded && seq "$1" 60)
+}
+
+# The first line of each example is the hint that each of its errors must have.
+check_hints() {
+    local file errors
+    for file in "$floors"/async/examples/*.rs; do
+        errors=$(cargo build --manifest-path "$floors/async/Cargo.toml" --target-dir "$floors" --features async \
+            --example "$(basename "$file" .rs)" 2>&1)
+        echo "$errors"
+        awk -v hint="$(sed -n '1s|^//! ||p' "$file")" '
+            /^error\[/ { errors++ } /note: / && index($0, hint) { hints++ } /MysqlSession/ { retired++ }
+            END { exit !(errors && hints == errors && !retired) }' <<<"$errors" || return
+    done
+}
