@@ -17,6 +17,11 @@ HEAD = f"""# Benchmarks
 table's first row, round by round. The percentage is the spread: the interquartile range of the ratio, or else of the value, over its
 median. *Noisy* marks a spread above {MAX_SPREAD:.0%}, or other processes using over {MAX_OTHERS} CPUs. Counts have no spread."""
 
+REQUEST = """A *request* is what an async service pays: a checkout from bb8, the lock, one query and the release, at 1 ms a round trip.
+With 8 tasks, the value is the elapsed time divided by the number of requests. distributed-lock-mysql keeps its lock on a connection of
+its own pool, so its query needs a second checkout. The tables of *uncontended* sections show the cost without a network."""
+
+CHARTED = "Uncontended section, blocking"
 CHART = "![Time of an uncontended blocking section](benchmark.svg)"
 
 METHOD = """## Method
@@ -38,7 +43,8 @@ def main():
             tables[figure["table"]].append(figure | {"others": case["others"]})
     sections = [f"## {title}\n\n{table(figures)}" for title, figures in tables.items()]
     if sys.argv[1:] == ["--page"]:
-        write_page(sections, charted=next(iter(tables.values())))
+        sections.insert(list(tables).index(CHARTED) + 1, CHART)
+        write_page(sections, charted=tables[CHARTED])
     else:
         print(*sections, sep="\n\n", end="\n\n")
         for figures in tables.values():
@@ -50,7 +56,7 @@ def write_page(sections, charted):
     from chart import draw
 
     machine = "\n".join(f"* {name}: {fact}" for name, fact in facts().items())
-    Path("docs/benchmarks.md").write_text("\n\n".join([HEAD, machine, CHART, *sections, METHOD]) + "\n")
+    Path("docs/benchmarks.md").write_text("\n\n".join([HEAD, machine, REQUEST, *sections, METHOD]) + "\n")
     draw(charted, "docs/benchmark.svg")
 
 

@@ -8,10 +8,9 @@ use std::env;
 
 use figure::Figure;
 
-#[path = "../../section/c_client.rs"]
+mod async_round_trips;
 mod c_client;
 mod callgrind;
-#[path = "../../section/contenders.rs"]
 mod contenders;
 mod cpu;
 mod distributed_lock;
@@ -19,23 +18,23 @@ mod figure;
 mod instructions;
 mod nonblocking;
 mod permits;
-#[path = "../../section/pin.rs"]
 mod pin;
 mod processes;
 mod python;
 mod quorum;
 mod round_trips;
-#[path = "../../section/rounds.rs"]
 mod rounds;
 mod scale;
 mod section;
+mod service;
 mod several;
 mod slow_network;
 mod threads;
 mod transaction;
 
 /// Each is run in a process of its own, so that one may be pinned and another not.
-const CASES: [Case; 11] = [
+const CASES: [Case; 12] = [
+    ("service", service::measure),
     ("blocking", section::blocking),
     ("async", section::nonblocking),
     ("instructions", instructions::measure),

@@ -5,18 +5,20 @@ use std::{fs, time::Duration};
 use diesel::{MysqlConnection, QueryableByName, connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
 use diesel_named_lock::{
     NamedLockError, NamedLockExt,
-    fence::{self, FenceError},
+    fence::{self, FenceError, FencingToken},
     job::{JobError, JobOutcome, SingletonJob},
 };
 use test_server::{Product, Server};
 
 use crate::{
+    async_round_trips,
     figure::Figure,
     several::{all_of, together},
     transaction,
 };
 
-const NAME: &str = "bench:round-trips";
+pub const COUNTERS: &str = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')";
+pub const NAME: &str = "bench:round-trips";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -35,7 +37,7 @@ pub fn measure() -> Vec<Figure> {
     for (title, run) in transaction::WAYS {
         count(title, &|conn| run(conn, |_| Ok(())).expect("a transaction"));
     }
-    count("a section that draws a fencing token", &fenced);
+    count("a section that draws a fencing token", &|conn| _ = fenced(conn));
     run_job(&mut MysqlConnection::establish(server.url()).expect("a connection"), "warm");
     // It ran before: the very first run takes three more.
     count("a job with a ledger that runs", &|conn| run_often(conn));
@@ -44,6 +46,13 @@ pub fn measure() -> Vec<Figure> {
     for number in [10, 100] {
         count(&format!("`all_of`, {number} names"), &|conn| together(conn, &all_of(number)));
     }
+    let token = fenced(&mut conn);
+    let check =
+        |conn: &mut _| QueryResult::Ok(counted(conn, &|conn| fence::check(conn, NAME, token).expect("a check")));
+    let check = conn.transaction(check).expect("a transaction");
+    figures.push(Figure::new("Round trips, blocking", &server, "`fence::check`", &[check], ""));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    figures.extend(runtime.block_on(async_round_trips::measure(&server)));
     figures
 }
 
@@ -60,12 +69,12 @@ fn section(conn: &mut MysqlConnection) {
     conn.with_named_lock(NAME, TIMEOUT, |_| Ok::<_, NamedLockError>(())).expect("a section");
 }
 
-fn fenced(conn: &mut MysqlConnection) {
+fn fenced(conn: &mut MysqlConnection) -> FencingToken {
     let draw = |conn: &mut _| fence::next_token(conn, NAME);
-    conn.with_named_lock::<_, FenceError, _>(NAME, TIMEOUT, draw).expect("a token");
+    conn.with_named_lock::<_, FenceError, _>(NAME, TIMEOUT, draw).expect("a token")
 }
 
-fn job(name: &str) -> SingletonJob {
+pub fn job(name: &str) -> SingletonJob {
     SingletonJob::new(format!("bench:job-{name}")).expect("a job").at_most_every(HOUR)
 }
 
@@ -93,13 +102,15 @@ fn counted(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f
 }
 
 #[derive(QueryableByName)]
-struct Counter {
+pub struct Counter {
     #[diesel(sql_type = Text, column_name = Value)]
     value: String,
 }
 
 fn asked(conn: &mut MysqlConnection) -> u32 {
-    let query = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')";
-    let rows: Vec<Counter> = sql_query(query).load(conn).expect("counters");
+    sum(sql_query(COUNTERS).load(conn).expect("counters"))
+}
+
+pub fn sum(rows: Vec<Counter>) -> u32 {
     rows.iter().map(|row| row.value.parse::<u32>().expect("a number")).sum()
 }

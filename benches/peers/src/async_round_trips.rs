@@ -1,0 +1,54 @@
+//! The round trips of async calls, counted like those in [`round_trips`](crate::round_trips).
+
+use std::time::Duration;
+
+use diesel::{QueryResult, sql_query};
+use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
+use diesel_named_lock::nonblocking::{NamedLock, fence, job::SingletonJob};
+use test_server::Server;
+
+use crate::{
+    figure::Figure,
+    round_trips::{COUNTERS, NAME, job, sum},
+};
+
+static LOCK: NamedLock = NamedLock::from_static(NAME);
+
+pub async fn measure(server: &Server) -> Vec<Figure> {
+    let conn = &mut AsyncMysqlConnection::establish(server.tcp_url()).await.expect("a connection");
+    let draw = async |conn: &mut AsyncMysqlConnection| {
+        LOCK.run(conn, async |conn| Ok(fence::next_token(conn, NAME).await?)).await
+    };
+    let token = draw(conn).await.expect("a token");
+    let check = conn.transaction(async |conn| {
+        QueryResult::Ok(counted(conn, async |conn| Ok(fence::check(conn, NAME, token).await?)).await)
+    });
+    let check = check.await.expect("a transaction");
+    let [often, warm] = [job("often").at_most_every(Duration::from_micros(1)), job("warm")].map(SingletonJob::from);
+    let counts = [
+        ("a section", counted(conn, async |conn| LOCK.run(conn, async |_| Ok(())).await).await),
+        ("a locked transaction", counted(conn, async |conn| LOCK.run_transaction(conn, async |_| Ok(())).await).await),
+        ("a section that draws a fencing token", counted(conn, draw).await),
+        ("`fence::check`", check),
+        ("a job with a ledger that runs", counted(conn, async |conn| often.run(conn, async |_| Ok(())).await).await),
+        ("the same when it is not due", counted(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await),
+    ];
+    counts.map(|(title, count)| Figure::new("Round trips, async", server, title, &[count.into()], "")).into()
+}
+
+async fn counted<T>(
+    conn: &mut AsyncMysqlConnection,
+    work: impl AsyncFn(&mut AsyncMysqlConnection) -> QueryResult<T>,
+) -> u32 {
+    let mut least = u32::MAX;
+    for _ in 0..5 {
+        let (first, second) = (sent(conn).await, sent(conn).await);
+        work(conn).await.expect("a call");
+        least = least.min(sent(conn).await - second - (second - first));
+    }
+    least
+}
+
+async fn sent(conn: &mut AsyncMysqlConnection) -> u32 {
+    sum(sql_query(COUNTERS).load(conn).await.expect("counters"))
+}

@@ -1,0 +1,104 @@
+//! What a request of an async service pays: checkout, lock, one query and release, at 1 ms a round trip.
+
+use std::time::Instant;
+
+use diesel::{IntoSql, QueryResult, select, sql_types::Integer};
+use diesel_async::{
+    AsyncMysqlConnection, RunQueryDsl,
+    pooled_connection::{AsyncDieselConnectionManager, bb8::Pool},
+};
+use diesel_named_lock::nonblocking::{NamedLockExt, pool::NamedLockPool};
+use distributed_lock_core::prelude::*;
+use distributed_lock_mysql::MySqlLockProvider;
+use futures_util::future::join_all;
+use sqlx::mysql::MySqlPoolOptions;
+use test_server::{Product, Server};
+use tokio::runtime;
+
+use crate::{
+    figure::{Figure, compare},
+    slow_network::in_front_of,
+    threads::PATIENCE,
+};
+
+const NAME: &str = "bench:service";
+const ROUNDS: usize = 11;
+const REQUESTS: u32 = 64;
+const ROWS: [&str; 3] = ["distributed-lock-mysql 0.2", "`with_named_lock`", "`NamedLockPool`"];
+
+/// The title, the number of tasks, and whether pools test a connection at checkout.
+const TABLES: [(&str, u32, bool); 4] = [
+    ("A request: one task, default pools", 1, true),
+    ("A request: 8 tasks on one lock, default pools", 8, true),
+    ("A request: one task, no checkout tests", 1, false),
+    ("A request: 8 tasks on one lock, no checkout tests", 8, false),
+];
+
+pub fn measure() -> Vec<Figure> {
+    let server = Server::start(Product::wanted()).expect("a private server");
+    let url = in_front_of(&server);
+    let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let (mut times, mut connections) = (Vec::new(), Vec::new());
+    for (table, tasks, tests_checkouts) in TABLES {
+        let (rounds, opened) = runtime.block_on(serve(&url, tasks, tests_checkouts));
+        times.extend(compare(table, &server, ROWS.into_iter().zip(0..), &rounds, "µs"));
+        for (row, count) in ROWS.into_iter().zip(opened).filter(|_| tests_checkouts) {
+            let row = format!("{row}, {tasks} at a time");
+            connections.push(Figure::new(
+                "Connections that the default pools opened",
+                &server,
+                row,
+                &[count.into()],
+                "",
+            ));
+        }
+    }
+    times.into_iter().chain(connections).collect()
+}
+
+/// Returns the rounds and the number of connections, each in the order of [`ROWS`].
+async fn serve(url: &str, tasks: u32, tests_checkouts: bool) -> (Vec<Vec<f64>>, [u32; 3]) {
+    let [beside_peer, plain, queued] = [(); 3].map(|()| {
+        // Otherwise the driver would move to the Unix socket, and bypass the delay.
+        let manager = AsyncDieselConnectionManager::new(format!("{url}?prefer_socket=false"));
+        Pool::<AsyncMysqlConnection>::builder().test_on_check_out(tests_checkouts).build_unchecked(manager)
+    });
+    let locks = NamedLockPool::new(queued.clone());
+    let options = MySqlPoolOptions::new().test_before_acquire(tests_checkouts);
+    let of_peer = options.connect(&format!("{url}?ssl-mode=disabled")).await.expect("a pool");
+    let lock = MySqlLockProvider::builder().pool(of_peer.clone()).build().await.expect("a provider").create_lock(NAME);
+
+    let by_peer = async || {
+        let held = lock.acquire(Some(PATIENCE)).await.expect("the lock");
+        let result = query(&mut beside_peer.get().await.expect("a connection")).await;
+        held.release().await.expect("the release");
+        result
+    };
+    let by_checkout = async || {
+        plain.get().await.expect("a connection").with_named_lock(NAME, PATIENCE, async |conn| query(conn).await).await
+    };
+    let by_queue = async || locks.with_named_lock(NAME, PATIENCE, async |conn| query(conn).await).await;
+    let mut rounds = Vec::new();
+    for _ in 0..=ROUNDS {
+        rounds.push(vec![time(tasks, &by_peer).await, time(tasks, &by_checkout).await, time(tasks, &by_queue).await]);
+    }
+    // The first round opens the connections.
+    rounds.remove(0);
+    (rounds, [of_peer.size() + beside_peer.state().connections, plain.state().connections, queued.state().connections])
+}
+
+async fn query(conn: &mut AsyncMysqlConnection) -> QueryResult<i32> {
+    select(1.into_sql::<Integer>()).get_result(conn).await
+}
+
+/// Returns the microseconds of a round, divided by its requests.
+async fn time(tasks: u32, request: &impl AsyncFn() -> QueryResult<i32>) -> f64 {
+    let task = async |_| {
+        for _ in 0..REQUESTS / tasks {
+            assert_eq!(request().await, Ok(1));
+        }
+    };
+    let start = Instant::now();
+    join_all((0..tasks).map(task)).await;
+    start.elapsed().as_secs_f64() * 1e6 / f64::from(REQUESTS)
+}
