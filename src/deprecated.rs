@@ -5,14 +5,28 @@
 
 use std::time::Duration;
 
-use diesel::r2d2::{ManageConnection, PooledConnection};
+use diesel::{
+    mysql::Mysql,
+    r2d2::{ManageConnection, PooledConnection},
+};
 
 #[cfg(feature = "migrations")]
+#[deprecated(since = "0.2.0", note = "import it from its module")]
 #[doc(hidden)]
 pub use crate::migration::{MIGRATIONS, MigrationExt};
+use crate::{
+    driver::status::NamedLockConnection,
+    error::NamedLockError,
+    fence::{FenceError, next_token},
+    lock::{NamedLock, watch::Watch},
+    name::LockName,
+    section::outcome::Section,
+    session::{IdleLimit, InvalidIdleLimit, SessionInfo},
+    statement::backend::NamedLockBackend,
+};
+#[deprecated(since = "0.2.0", note = "import it from its module")]
 #[doc(hidden)]
 pub use crate::{
-    driver::status::NamedLockConnection as MysqlSession,
     fence::FencingToken,
     job::{JobError, JobOutcome, JobState, JobStatus, SingletonJob},
     operator::{
@@ -23,14 +37,6 @@ pub use crate::{
         CleanSessions, HandedOffEvent, HandleLockEvent, HeldEvent, LostEvent, NamedLockPool, NamedLockPoolBuilder,
         NopLockEventHandler, TimedOutEvent, WaitedEvent,
     },
-};
-use crate::{
-    error::NamedLockError,
-    fence::{FenceError, next_token},
-    lock::{NamedLock, watch::Watch},
-    name::LockName,
-    section::outcome::Section,
-    session::{IdleLimit, InvalidIdleLimit, SessionInfo},
 };
 
 #[deprecated(since = "0.2.0", note = "use `SessionInfo`")]
@@ -45,9 +51,16 @@ pub type AbandonAfter = IdleLimit;
 #[doc(hidden)]
 pub type InvalidBound = InvalidIdleLimit;
 
+/// This is no re-export, because the compiler would then use this name in its messages about `NamedLockConnection`.
+#[deprecated(since = "0.2.0", note = "use `NamedLockConnection`")]
+#[doc(hidden)]
+pub trait MysqlSession<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {}
+
+impl<DB: NamedLockBackend, C: NamedLockConnection<DB>> MysqlSession<DB> for C {}
+
+#[deprecated(since = "0.2.0", note = "use `fence::next_token`")]
 #[doc(hidden)]
 pub trait FenceExt: MysqlSession {
-    #[deprecated(since = "0.2.0", note = "use `fence::next_token`")]
     fn with_fenced_lock<N, T, E, F>(&mut self, name: N, timeout: Duration, work: F) -> Result<T, E>
     where
         N: TryInto<LockName>,

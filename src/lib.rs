@@ -123,4 +123,5 @@ pub use self::{
     name::{InvalidName, LockName},
     section::Section,
     session::{ConnectionId, IdleLimit, InvalidIdleLimit, SessionInfo},
+    statement::backend::NamedLockBackend,
 };

@@ -56,7 +56,7 @@ check_hints() {
             --example "$(basename "$file" .rs)" 2>&1)
         echo "$errors"
         awk -v hint="$(sed -n '1s|^//! ||p' "$file")" '
-            /^error\[/ { errors++ } /note: / && index($0, hint) { hints++ } /MysqlSession/ { retired++ }
+            /^error\[/ { errors++ } /(help|note): / && index($0, hint) { hints++ } /MysqlSession/ { retired++ }
             END { exit !(errors && hints == errors && !retired) }' <<<"$errors" || return
     done
 }

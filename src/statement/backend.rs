@@ -34,7 +34,17 @@ pub trait FromRow<ST>: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb> {}
 
 impl<ST, R: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb>> FromRow<ST> for R {}
 
-/// `Mysql`, and with the feature `mariadb` also `Mariadb`. It is sealed by not being exported.
+pub trait Sealed {}
+
+/// A backend of Diesel that has named locks: `Mysql`, and with the feature `mariadb` also `Mariadb`.
+///
+/// It can't be implemented outside this crate. Only code that is generic over both backends needs to name it:
+///
+/// ```
+/// use diesel_named_lock::{NamedLockBackend, NamedLockConnection};
+///
+/// fn restock<DB: NamedLockBackend>(conn: &mut impl NamedLockConnection<DB>) {}
+/// ```
 #[diagnostic::on_unimplemented(
     message = "named locks are not available on Diesel's backend `{Self}`",
     note = "for a `MultiConnection`, use `NamedLock::run_within`, and run migrations on its MySQL variant",
@@ -43,18 +53,22 @@ impl<ST, R: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb>> FromRow<ST> for R {
 pub trait NamedLockBackend:
     for<'a> Backend<BindCollector<'a> = RawBytesBindCollector<Self>>
     + TypeMetadata<TypeMetadata = MysqlType>
+    + Sealed
     + Send
     + Sync
     + 'static
 {
+    #[doc(hidden)]
     fn statement<S: Sql>(statement: S) -> impl QueryFragment<Self> + QueryId;
 
+    #[doc(hidden)]
     fn bind<'b, T, V>(out: &mut AstPass<'_, 'b, Self>, value: &'b V) -> QueryResult<()>
     where
         V: ToSql<T, Mysql> + ToSql<T, Mariadb> + ?Sized,
         Mysql: HasSqlType<T>,
         Mariadb: HasSqlType<T>;
 
+    #[doc(hidden)]
     fn load<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> QueryResult<C::Cursor<'c, 'q>>
     where
         C: LoadConnection<Backend = Self>,
@@ -63,6 +77,7 @@ pub trait NamedLockBackend:
         Mariadb: QueryMetadata<Q::SqlType>;
 
     #[cfg(feature = "async")]
+    #[doc(hidden)]
     fn load_async<'c, 'q, C, Q>(conn: &'c mut C, query: Q) -> C::LoadFuture<'c, 'q>
     where
         C: AsyncConnection<Backend = Self>,
@@ -70,13 +85,17 @@ pub trait NamedLockBackend:
 
     /// The padding of async queries, made once because binding it value by value is slow.
     #[cfg(feature = "async")]
+    #[doc(hidden)]
     fn padding() -> &'static RawBytesBindCollector<Self>;
 
+    #[doc(hidden)]
     fn read<'a, ST, R: FromRow<ST>>(row: &impl Row<'a, Self>) -> QueryResult<R>;
 }
 
 macro_rules! backend {
     ($backend:ty) => {
+        impl Sealed for $backend {}
+
         impl NamedLockBackend for $backend {
             fn statement<S: Sql>(statement: S) -> impl QueryFragment<Self> + QueryId {
                 statement

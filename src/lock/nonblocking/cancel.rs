@@ -39,6 +39,11 @@ pub trait OwnedConnection<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB>
 }
 
 /// An [`OwnedConnection`] of any supported backend. There is nothing to implement.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an async connection that a guard can own",
+    note = "`acquire` takes the connection by value; for a borrowed one, use `run`",
+    note = "for a pooled connection, enable the feature `deadpool`, or enable `bb8` and use `get_owned()`"
+)]
 pub trait AnyOwnedConnection: AnyConnection + 'static {
     #[doc(hidden)]
     const CLOSE: fn(Self);

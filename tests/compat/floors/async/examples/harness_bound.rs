@@ -1,4 +1,4 @@
-//! `C: MigrationExt`
+//! you need to restrict type parameter
 
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MIGRATIONS, MigrationExt};
