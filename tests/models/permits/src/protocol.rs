@@ -27,8 +27,8 @@ impl Scenario {
             Phase::Working if self.holds_all(state, client) => Phase::Releasing,
             Phase::Working => clean(state, client, End::Lost),
             Phase::Reentering => self.reenter(state, client),
-            Phase::Releasing => release(state, client, End::Ok),
-            Phase::Cleaning(end) => release(state, client, end),
+            Phase::Releasing => self.release(state, client, End::Ok),
+            Phase::Cleaning(end) => self.release(state, client, end),
             Phase::Asking(struck) => self.after_question(state, client, struck),
             Phase::Ended(End::Ok) if self.endless => Phase::Idle,
             Phase::Ended(_) => phase,
@@ -85,13 +85,28 @@ impl Scenario {
     }
 
     fn climb(&self, state: &mut State, client: Client) -> Phase {
-        let next = self.slots(client).find(|slot| !state.server.holds(client, *slot));
+        let next = self.locking_order(client).into_iter().find(|slot| !state.server.holds(client, *slot));
         match next {
             None => return Phase::Working,
             Some(slot) if state.server.waits_for(client).is_none() => state.server.wait(client, slot),
             Some(_) => {}
         }
         Phase::Climbing
+    }
+
+    /// Releases the next lock, in the reverse of the locking order, or reads the result if there is none.
+    fn release(&self, state: &mut State, client: Client, end: End) -> Phase {
+        let mut locks = self.locking_order(client).into_iter().rev().chain([TURNSTILE]);
+        let Some(lock) = locks.find(|lock| state.server.holds(client, *lock)) else { return Phase::Ended(end) };
+        state.server.release(client, lock);
+        state.phases[client]
+    }
+
+    /// A writer takes the last slot first, as in the crate's `Slots::all_names`.
+    fn locking_order(&self, client: Client) -> Vec<Lock> {
+        let mut slots: Vec<_> = self.slots(client).collect();
+        slots.rotate_right(usize::from(self.is_exclusive(client)));
+        slots
     }
 
     fn holds_all(&self, state: &State, client: Client) -> bool {
@@ -141,13 +156,6 @@ impl Scenario {
 fn wait_for_turnstile(state: &mut State, client: Client) -> Phase {
     state.server.wait(client, TURNSTILE);
     Phase::Queued
-}
-
-/// Releases the next lock, or reads the answer if there is none.
-fn release(state: &mut State, client: Client, end: End) -> Phase {
-    let Some(lock) = state.server.last_held(client) else { return Phase::Ended(end) };
-    state.server.release(client, lock);
-    state.phases[client]
 }
 
 pub fn clean(state: &State, client: Client, end: End) -> Phase {

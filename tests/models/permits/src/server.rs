@@ -92,7 +92,7 @@ impl Server {
         self.locks.iter().position(|lock| lock.waiters.contains(&client))
     }
 
-    /// Returns the lock that is released next: the last slot first, the turnstile last.
+    /// Returns the last slot that the client holds, or else the turnstile if it holds that.
     pub fn last_held(&self, client: Client) -> Option<Lock> {
         (TURNSTILE..self.locks.len()).rev().find(|lock| self.holds(client, *lock))
     }
