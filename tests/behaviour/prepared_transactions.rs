@@ -10,7 +10,7 @@ use diesel::{
     prelude::*,
     result::Error,
 };
-use diesel_named_lock::{NamedLock, pool::NamedLockPool};
+use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 use testkit::{
     backend::DbConnection,
     database::{Database, database},
@@ -139,5 +139,14 @@ fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_
             lock.run_transaction(&mut conn, insert).unwrap();
         }
         assert_eq!(rows(&mut database.connect()), 3);
+    });
+}
+
+#[test]
+fn nothing_is_committed_if_the_closure_leaves_a_savepoint_open() {
+    both_ways(|lock, conn, database| {
+        let error = lock.run_transaction(conn, |conn| begin(conn).and_then(|()| insert(conn))).unwrap_err();
+        assert!(matches!(error.into(), NamedLockError::TransactionLeftOpen { .. }));
+        assert_eq!(rows(&mut database.connect()), 0);
     });
 }
