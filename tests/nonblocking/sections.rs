@@ -114,9 +114,9 @@ async fn a_lock_that_is_held_elsewhere_times_out_and_its_holder_is_named() {
 #[tokio::test]
 async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_error() {
     let (name, table, mut conn) = (fresh("transaction"), fresh("rows"), connect().await);
-    conn.batch_execute(&format!("CREATE TABLE test.{table} (n INT)")).await.unwrap();
-    let count = format!("SELECT COUNT(*) AS number FROM test.{table}");
-    let insert = format!("INSERT INTO test.{table} VALUES (1)");
+    conn.batch_execute(&format!("CREATE TABLE {table} (n INT)")).await.unwrap();
+    let count = format!("SELECT COUNT(*) AS number FROM {table}");
+    let insert = format!("INSERT INTO {table} VALUES (1)");
     let outcome = conn
         .with_named_lock_transaction(&*name, SOON, async |conn| {
             sql_query(&insert).execute(conn).await?;
@@ -129,7 +129,7 @@ async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_er
         conn.with_named_lock_transaction(&*name, SOON, async |conn| sql_query(&insert).execute(conn).await).await;
     assert_eq!(outcome, Ok(1));
     assert_eq!(number(&mut connect().await, &count).await, 1);
-    conn.batch_execute(&format!("DROP TABLE test.{table}")).await.unwrap();
+    conn.batch_execute(&format!("DROP TABLE {table}")).await.unwrap();
 }
 
 #[tokio::test]

@@ -70,7 +70,7 @@ pub async fn begin<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> QueryResul
 
 /// A new table with one column, `n`. It is gone with the server.
 pub async fn table<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> String {
-    let table = format!("test.{}", fresh("table"));
+    let table = fresh("table");
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).await.expect("CREATE TABLE");
     table
 }
