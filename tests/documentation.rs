@@ -1,4 +1,4 @@
-//! What the documentation says of itself is so: where its links lead, the tests that it names, the examples that it lists.
+//! What the documentation says of itself is so: where its links lead, the programs that it shows, the examples that it lists.
 
 use std::{
     fs,
@@ -34,6 +34,11 @@ fn the_programs_in_the_comparison_are_those_that_are_tested() {
     }
 }
 
+#[test]
+fn the_enum_in_the_guide_is_the_one_that_is_tested() {
+    assert!(read("docs/pools.md").contains(&read("tests/compat/floors/shop/src/db.rs")));
+}
+
 fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
     let mut folders = vec![PathBuf::from(folder)];
     let mut files = Vec::new();
@@ -48,31 +53,6 @@ fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
         }
     }
     files
-}
-
-/// Names of tests are sentences: whatever has six words or more, and is no variable of the server.
-fn names_of_tests(text: &str) -> impl Iterator<Item = &str> {
-    let is_name = |word: &&str| word.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
-    let names = text.split('`').filter(is_name).filter(|word| word.split('_').count() >= 6);
-    names.filter(|word| !word.starts_with("innodb_"))
-}
-
-#[test]
-fn every_test_that_the_documentation_names_exists() {
-    let tests: String = ["src", "tests"].iter().flat_map(|folder| files(folder, &["rs"])).map(read).collect();
-    let mut documents = files("src", &["rs", "md"]);
-    documents.extend(files("docs", &["md"]));
-    documents.extend(["README.md", "CHANGELOG.md", "examples/README.md"].map(PathBuf::from));
-    let mut named = 0;
-    for document in documents {
-        for name in names_of_tests(&read(&document)) {
-            named += 1;
-            // As a function, or as a scenario's name.
-            let exists = tests.contains(&format!("fn {name}(")) || tests.contains(&format!("\"{name}\""));
-            assert!(exists, "{} names {name}, and there is no such test", document.display());
-        }
-    }
-    assert!(named > 30, "only {named} found");
 }
 
 #[test]

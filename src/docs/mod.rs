@@ -102,21 +102,6 @@ pub mod upgrading {}
 /// See `docs/benchmarks.md` in the repository or the crate's package, which has the figures and their chart.
 pub mod benchmarks {}
 
-/// See [pools](crate::docs::pools#web-applications).
-pub mod web_applications {}
-
-/// See [guards](crate::docs::guards#long-sections).
-pub mod long_sections {}
-
-/// See [comparison](crate::docs::comparison#coming-from-get_lock-by-hand).
-pub mod from_get_lock {}
-
-/// See [comparison](crate::docs::comparison#coming-from-pymysqllock).
-pub mod from_pymysqllock {}
-
-/// See [comparison](crate::docs::comparison#coming-from-with_advisory_lock-ruby).
-pub mod from_with_advisory_lock {}
-
 /// The code in the README compiles.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

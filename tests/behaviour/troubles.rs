@@ -1,4 +1,4 @@
-//! What users of named locks in other languages run into, and what becomes of it here. `docs::from_pymysqllock` lists these
+//! What users of named locks in other languages run into, and what becomes of it here. docs/comparison.md lists these
 //! troubles; those that are not here have their tests elsewhere, named there.
 
 use std::{

@@ -1,4 +1,4 @@
-//! The two programs that stand beside each other in `docs::from_pymysqllock`, on one lock.
+//! The two programs that stand beside each other in docs/comparison.md, on one lock.
 
 use std::{
     env,
