@@ -30,7 +30,7 @@ pub(crate) async fn check<D: Driver<C>, C>(
     if D::depth(conn)? == 0 {
         return Err(FenceError::NoTransaction { name });
     }
-    let current = sql::locked_token::<D, C>(conn, &key(&name)).await;
+    let current = sql::locked_token::<D, C>(conn, &key(&name), token.get()).await;
     let current = current.map_err(|failed| explain(failed, &name, |_, source| FenceError::Database(source)))?;
     match current.map(FencingToken) {
         Some(current) if current == token => Ok(()),

@@ -13,7 +13,9 @@ use crate::{
         transaction::{commit, commit_first},
     },
     name::LockName,
-    statement::{Statement, backend::NamedLockBackend, cached, not_cached, push_bytes, push_name, push_table},
+    statement::{
+        Statement, backend::NamedLockBackend, cached, not_cached, push_bytes, push_name, push_table, session::Ping,
+    },
 };
 
 /// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information Functions").
@@ -26,9 +28,10 @@ pub(crate) struct ReadToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
-/// Locks the row, and changes it, because only changes are in conflict between the nodes of a cluster (Galera documentation,
+/// If the token is the newest, locks the row and changes it, because only changes are in conflict between the nodes of a cluster (Galera documentation,
 /// "Certification-Based Replication").
 struct CountCheck<'a> {
+    token: u64,
     key: &'a [u8],
 }
 
@@ -58,7 +61,9 @@ impl<DB: NamedLockBackend, const RESET: bool> QueryFragment<DB> for ReadToken<'_
 impl<DB: NamedLockBackend> QueryFragment<DB> for CountCheck<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "UPDATE named_lock_fences SET checks = checks + 1 WHERE name = ");
-        push_bytes(&mut out, self.key)
+        push_bytes(&mut out, self.key)?;
+        out.push_sql(" AND token = ");
+        DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.token)
     }
 }
 
@@ -135,17 +140,24 @@ async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8])
     Ok((is_held && token > 0).then_some(token))
 }
 
-/// The newest token of this lock, which stays the newest until the transaction around this ends.
-pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> Result<Option<u64>, Failed> {
-    retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key).await)
+/// Returns the newest token of this lock. If that is `token`, it stays the newest until the transaction around this ends.
+pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> Result<Option<u64>, Failed> {
+    retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key, token).await)
 }
 
-/// If `KILL QUERY` interrupts one of these, a server may answer without an error that there is no row. So both are repeated before that is
-/// believed. The query comes first, since a change might execute a statement that an async closure has cancelled.
-async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8]) -> QueryResult<Option<u64>> {
+/// If `KILL QUERY` interrupts one of these, a server may report without an error that there is no row. So both are repeated before that is
+/// believed.
+async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
+    if D::IS_ASYNC {
+        // The `UPDATE` has no nonce, so it could read the result of a statement that the application has cancelled.
+        D::query(conn, &Ping).await?;
+    }
     for pause in pauses() {
+        if D::change(conn, CountCheck { token, key }).await? > 0 {
+            return Ok(Some(token));
+        }
         let newest = D::query(conn, &NewestToken { key }).await?;
-        if newest.is_some() && D::change(conn, CountCheck { key }).await? > 0 {
+        if newest.is_some_and(|newest| newest != token) {
             return Ok(newest);
         }
         D::pause(pause).await;

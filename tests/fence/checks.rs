@@ -10,7 +10,7 @@ use diesel::{
 };
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, round_trips::asked_by, world::*};
 
 use crate::stage::*;
 
@@ -163,4 +163,13 @@ fn a_check_works_within_a_test_transaction() {
     conn.begin_test_transaction().unwrap();
     let token = token(&mut conn, &name);
     check(&mut conn, &name, token).unwrap();
+}
+
+#[test]
+fn a_check_that_passes_prepares_and_executes_one_statement() {
+    let (database, name) = (database_with_fences(), fresh("cost"));
+    let mut conn = database.connect();
+    let token = fencing(token(&mut conn, &name));
+    begin(&mut conn).unwrap();
+    assert_eq!(asked_by(&mut conn, |conn| fence::check(conn, &name, token).unwrap()), (1, 1));
 }

@@ -57,7 +57,7 @@ fn a_check_whose_statement_is_killed_is_repeated() {
     other.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
     let outcome: Result<(), FenceError> = thread::scope(|scope| {
         scope.spawn(move || {
-            wait_until_running(own, "named_lock_fences.*FOR UPDATE");
+            wait_until_running(own, "UPDATE named_lock_fences");
             kill_query(own);
             other.batch_execute("ROLLBACK").unwrap();
         });
