@@ -7,7 +7,6 @@ use std::{
 };
 
 use diesel::{connection::SimpleConnection, prelude::*};
-use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{
     NamedLockConnection,
     job::{JobError, JobOutcome, JobState},
@@ -15,7 +14,7 @@ use diesel_named_lock::{
 use test_server::Server;
 
 use testkit::{
-    backend::{AsyncDbConnection, Db, DbConnection},
+    backend::{Db, DbConnection},
     world::*,
 };
 
@@ -230,6 +229,14 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_ru
 fn a_job_whose_end_meets_a_deadlock_has_lost_what_it_wrote_and_is_not_said_to_have_run() {
     let database = database_with_ledger();
     end_in_deadlock(&database, &mut database.connect());
+}
+
+#[cfg(feature = "async")]
+#[test]
+fn a_deadlock_at_the_end_of_a_job_is_also_noticed_on_an_async_wrapper() {
+    use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
+    use testkit::backend::AsyncDbConnection;
+
     let database = database_with_ledger();
     end_in_deadlock(
         &database,
