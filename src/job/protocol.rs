@@ -177,7 +177,7 @@ impl SingletonJob {
     }
 
     pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
-        let query = sql::snapshot(self.name().as_str(), self.key.as_deref(), self.policy.period.is_some());
+        let query = sql::snapshot(self.name().as_str(), self.key.as_deref(), &self.policy);
         ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.unreadable(failed))
     }
 

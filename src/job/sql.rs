@@ -18,6 +18,7 @@ use diesel::{
 };
 
 use super::{
+    due::Policy,
     marks::{self, Marks},
     period::PERIOD_KEY,
     row::{Row, RowSqlType},
@@ -157,11 +158,11 @@ pub(super) fn read(rows: Rows<'_>) -> Fragment<RowSqlType> {
 }
 
 /// Reads the job's row, the period row, and the row of the key.
-pub(super) fn snapshot(job: &str, key: Option<&str>, has_periods: bool) -> Fragment<RowSqlType> {
+pub(super) fn snapshot(job: &str, key: Option<&str>, policy: &Policy) -> Fragment<RowSqlType> {
     let keys = list([raw("x''"), bytes(PERIOD_KEY)].into_iter().chain(key.map(bytes)));
     select(
         sql("IS_USED_LOCK(?) IS NULL", [bytes(job)]),
-        if key.is_some() { raw("NULL") } else { old_key_runs(has_periods) },
+        if key.is_some() || policy.interval.is_some() { raw("NULL") } else { old_key_runs(policy.period.is_some()) },
         sql("WHERE job = ? AND job_key IN (?) LIMIT 3", [bytes(job), keys]),
     )
 }

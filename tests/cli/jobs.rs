@@ -1,5 +1,7 @@
 //! `jobs`.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use testkit::{database::database, world::id};
@@ -84,5 +86,28 @@ fn a_period_or_key_that_was_given_up_is_listed_and_raises_the_monitor_despite_a_
 
         assert_eq!(tool("run", &[once, "true"]).status, 0);
         assert_eq!(tool("jobs", &["--success-within=1d"]).status, 0);
+    }
+}
+
+#[test]
+fn neither_a_backfill_nor_a_later_offset_nor_a_lock_per_database_cancels_or_repeats_a_day() {
+    let database = database();
+    init(&database, &["--jobs"]);
+    let run = format!("named-lock run -n {}", database.name);
+    // The day began an hour ago. With the later offset, it begins in an hour.
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let [daily, later] = [now - 3600, now + 3600].map(|start| format!("--once-per 1d --offset {}s", start % 86_400));
+    let tomorrow = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now + 25 * 3600)).to_string();
+    for (arguments, status, message) in [
+        ("--once-for a true", 0, ""),
+        (&format!("-- {run} --per-database {daily} true"), 0, ""),
+        ("--once-for b false", 1, ""),
+        (&format!("{daily} true"), 75, "not due"),
+        (&format!("{later} true"), 75, &tomorrow),
+    ] {
+        let mut command = shell(&format!("{run} {arguments}"));
+        command.env("DATABASE_URL", &database.url);
+        let ran = finish(command);
+        assert!(ran.status == status && ran.stderr.contains(message), "{arguments}: {ran:?}");
     }
 }

@@ -34,7 +34,7 @@ fn old_run(job: &SingletonJob, conn: &mut DbConnection, at: Duration, key: &str,
 
 #[test]
 fn a_key_neither_cancels_nor_repeats_the_period_in_the_table_of_any_release() {
-    for database in RELEASES.map(database_of) {
+    for database in ALL_RELEASES.map(database_of) {
         let mut conn = database.connect();
         conn.batch_execute(UPGRADE).unwrap();
         for lock in [|job| job, SingletonJob::lock_per_key] {

@@ -1,8 +1,8 @@
 //! What can't be: refused before any I/O, or with a word on what to do.
 
-use std::{ops::DerefMut, time::Duration};
+use std::time::Duration;
 
-use diesel::{connection::SimpleConnection, prelude::*};
+use diesel::prelude::*;
 use diesel_named_lock::{
     InvalidName, NamedLockError,
     job::{JobError, SingletonJob},
@@ -124,26 +124,12 @@ fn without_its_table_a_job_says_which_migration_to_run_and_has_not_run() {
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
 }
 
-/// Connects as a temporary account that has only these privileges.
-fn connect_with(database: &Database, privileges: &str) -> impl DerefMut<Target = DbConnection> {
-    let name = fresh("few").replace('_', "");
-    // MariaDB's account names have up to 80 characters, MySQL's 32.
-    let name = &name[name.len().saturating_sub(32)..];
-    let account = format!("'{name}'@'localhost'");
-    let create = format!("CREATE USER {account}; GRANT {privileges} ON {}.* TO {account}", database.name);
-    connect().batch_execute(&create).expect("an account");
-    let conn = DbConnection::establish(&database.url.replacen("root", name, 1)).expect("a connection");
-    scopeguard::guard(conn, move |_| {
-        connect().batch_execute(&format!("DROP USER {account}")).expect("the account's end")
-    })
-}
-
 #[test]
 fn without_a_database_or_the_right_to_read_the_ledger_there_is_none() {
     let database = database_with_ledger();
-    let mut few = connect_with(&database, "INSERT");
+    let mut few = database.connect_with_grants(&["INSERT ON *"]);
     let mut none = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
-    for conn in [&mut *few, &mut none] {
+    for conn in [&mut few, &mut none] {
         let job = job("unreadable").at_most_every(HOUR);
         assert!(matches!(run(&job, conn), Err(JobError::NoLedger { .. })));
         assert!(matches!(run(&job.clone().per_database(), conn), Err(JobError::NoLedger { .. })));
@@ -155,12 +141,12 @@ fn without_a_database_or_the_right_to_read_the_ledger_there_is_none() {
 #[test]
 fn make_due_names_a_missing_privilege_and_a_missing_table() {
     let (database, job) = (database_with_ledger(), job("denied").once_for(1));
-    let mut conn = connect_with(&database, "SELECT, INSERT");
-    let error = job.make_due(&mut *conn).unwrap_err();
+    let mut conn = database.connect_with_grants(&["SELECT, INSERT ON *"]);
+    let error = job.make_due(&mut conn).unwrap_err();
     assert!(matches!(error, JobError::Ledger { .. }) && error.to_string().contains("UPDATE"), "{error}");
     assert!(!error.is_transient());
     database.undo_migration();
-    assert!(matches!(job.make_due(&mut *conn), Err(JobError::NoLedger { .. })));
+    assert!(matches!(job.make_due(&mut conn), Err(JobError::NoLedger { .. })));
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn the_monitor_reports_a_job_that_never_ran_and_one_lost_key_among_successes() {
 
 #[test]
 fn a_key_of_an_old_release_is_judged_by_the_options_of_the_monitor() {
-    for database in RELEASES.map(database_of) {
+    for database in ALL_RELEASES.map(database_of) {
         let (mut conn, job) = (database.connect(), SingletonJob::new("invoices").unwrap());
         for change in ["DO 0", UPGRADE] {
             conn.batch_execute(change).unwrap();

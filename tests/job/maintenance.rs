@@ -124,6 +124,14 @@ fn among_100_000_keys_a_run_reads_few_rows_and_removal_goes_in_batches_past_lock
         });
         assert!(rows < 1000, "{rows} rows read");
     }
+    let rows = count(&mut conn, "Handler_read%", |conn| {
+        let periodic = job.clone().once_per(SingletonJob::MAX_INTERVAL);
+        ran(&periodic, conn);
+        ran(&job.clone().once_for("backfill"), conn);
+        assert!(matches!(run(&periodic, conn), Ok(JobOutcome::NotDue { .. })));
+        assert!(job.status(conn).unwrap().is_some());
+    });
+    assert!(rows < 1000, "{rows} rows read for periods");
     let mut other = database.connect();
     let rows = format!("job = '{}' AND job_key IN ('', '05000', 'own')", job.name());
     other.batch_execute(&format!("BEGIN; UPDATE named_lock_ledger SET process_id = 2 WHERE {rows}")).unwrap();

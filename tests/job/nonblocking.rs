@@ -469,3 +469,21 @@ async fn an_async_function_runs_as_a_job_on_a_blocking_connection() {
     });
     assert_eq!(outcome.await.unwrap(), Ok(JobOutcome::Ran(7)));
 }
+
+/// A pool that ignores the mark has only its test at checkout.
+#[cfg(feature = "bb8")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_whose_job_is_dropped_before_the_lock_fails_the_test_of_a_pool() {
+    use diesel_async::pooled_connection::{PoolableConnection, RecyclingMethod::Verified};
+
+    let (database, job) = (database_with_ledger(), hourly("ignored"));
+    crate::database::ran(&job.clone().into(), &mut database.connect());
+    for polls in 1.. {
+        let mut conn = connect_slowly_to(&database.tcp_url()).await;
+        conn.ping(&Verified).await.unwrap();
+        if polled(polls, run(&job, &mut conn)).await.is_some() {
+            break;
+        }
+        assert!(conn.ping(&Verified).await.is_err(), "after {polls} polls");
+    }
+}

@@ -120,7 +120,7 @@ impl Site {
     }
 }
 
-fn simulate(job: &SingletonJob, seed: u64) {
+fn simulate(job: &SingletonJob, seed: u64, days: u32) {
     let database = database_with_ledger();
     let mut monitor = database.connect();
     let mut site = Site {
@@ -130,7 +130,7 @@ fn simulate(job: &SingletonJob, seed: u64) {
     };
     let nightly = job.clone().once_per(DAY).retry_backoff(5 * MINUTE, HOUR).max_attempts(MAX_ATTEMPTS as u32);
     let (mut offset, mut total, mut failures, mut is_given_up, mut lost_keys) = (2 * HOUR, 0, 0, false, Vec::new());
-    for day in 1..=90 {
+    for day in 1..=days {
         let mut ends = Vec::new();
         for after in [Duration::ZERO, HOUR, 12 * HOUR, DAY - MINUTE] {
             if after == 12 * HOUR && site.random.u8(..5) == 0 {
@@ -164,9 +164,24 @@ fn simulate(job: &SingletonJob, seed: u64) {
     }
 }
 
-#[test]
-fn in_ninety_days_each_period_runs_once_and_never_early_and_all_that_is_given_up_raises_the_monitor() {
+fn simulate_both_sites(days: u32) {
     let seed: u64 = env::var("JOB_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let job = &job("nightly").per_database().fail_if_given_up();
-    thread::scope(|scope| drop([seed, !seed].map(|seed| scope.spawn(move || simulate(job, seed)))));
+    if is_mysql_5_7() {
+        // A session that one site kills may hang if the other site connects at that moment.
+        return [seed, !seed].into_iter().for_each(|seed| simulate(job, seed, days));
+    }
+    thread::scope(|scope| drop([seed, !seed].map(|seed| scope.spawn(move || simulate(job, seed, days)))));
+}
+
+#[test]
+fn each_period_runs_once_and_never_early_and_all_that_is_given_up_raises_the_monitor() {
+    simulate_both_sites(15);
+}
+
+mod slow {
+    #[test]
+    fn the_same_holds_for_ninety_days() {
+        super::simulate_both_sites(90);
+    }
 }

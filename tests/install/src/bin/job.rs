@@ -1,6 +1,7 @@
-//! `job KEY COMMAND...` migrates, runs the command as a job once for the key, and prints the outcome.
+//! `job KEY COMMAND...` migrates, runs the command as a job once for the key, and prints the outcome. The key `-` stands for
+//! the current period.
 //!
-//! It is built with 915f84b and with today's release.
+//! It is built with 915f84b, with 54a3d8e and with today's release.
 
 use std::{env, error::Error, process::Command, time::Duration};
 
@@ -10,20 +11,28 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
 };
 
-#[allow(dead_code, reason = "only releases that lack the method use this one")]
-trait SharedLockOnly: Sized {
+#[allow(dead_code, reason = "only releases that lack the methods use these")]
+trait NewerOptions: Sized {
     fn lock_per_key(self) -> Self {
         self
     }
+
+    fn once_per(self, _: Duration) -> Self {
+        panic!("this release has no periods")
+    }
 }
 
-impl SharedLockOnly for SingletonJob {}
+impl NewerOptions for SingletonJob {}
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<_> = env::args().collect();
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(120))?;
-    let job = SingletonJob::new("invoices")?.once_for(&arguments[1]).lock_per_key();
+    let job = SingletonJob::new("invoices")?;
+    let job = match &*arguments[1] {
+        "-" => job.once_per(Duration::from_secs(3650 * 86_400)),
+        key => job.once_for(key).lock_per_key(),
+    };
     let outcome = job.run(&mut conn, |_| -> Result<(), Box<dyn Error>> {
         let status = Command::new(&arguments[2]).args(&arguments[3..]).status()?;
         if status.success() { Ok(()) } else { Err("failed".into()) }
