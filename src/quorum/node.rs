@@ -46,7 +46,7 @@ pub(super) struct Node<M: ManageConnection> {
 struct Health {
     /// Why sections don't ask it, until a probe finds that it answers.
     down: Option<NodeState>,
-    /// A query of any section has had no response in time, and none has had one since.
+    /// The check of any section's home has timed out, and the server has not responded since.
     is_silent: bool,
     /// Threads whose answers nobody awaits any more.
     strays: usize,
@@ -93,7 +93,9 @@ where
 
     /// Whether the pool is exhausted, and nothing suggests that its connections hang.
     pub(super) fn is_only_busy(&self) -> bool {
-        self.is_exhausted() && !self.lock().is_silent
+        let (is_exhausted, health) = (self.is_exhausted(), self.lock());
+        let has_hung_threads = health.down.is_some() && health.strays > 0;
+        is_exhausted && !health.is_silent && !has_hung_threads
     }
 
     /// Notes a response of the server, however late.
@@ -136,7 +138,6 @@ where
 
     /// It gave no answer. From now on, sections leave it out, and a thread looks whether it is back.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
-        self.lock().is_silent = true;
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
             warn!(target: TARGET, node = self.name.as_str(); "{report}, and is left out until it answers");

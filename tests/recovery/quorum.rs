@@ -39,8 +39,17 @@ fn lock(name: &str, timeout: Duration) -> NamedLock {
 }
 
 #[test]
-fn every_lock_is_free_in_time_if_hung_callers_fill_the_pool_of_a_frozen_home() {
-    let (servers, names) = (side_by_side(|_| start(&[])), [(); 9].map(|()| fresh("frozen")));
+fn every_lock_is_free_in_time_if_hung_closures_fill_the_pool_of_a_frozen_home() {
+    freeze_home::<9, 0>();
+}
+
+#[test]
+fn a_lock_is_free_in_time_if_later_callers_fill_the_pool_of_its_frozen_home() {
+    freeze_home::<1, 9>();
+}
+
+fn freeze_home<const RUNNING: usize, const LATER: usize>() {
+    let (servers, names) = (side_by_side(|_| start(&[])), [(); RUNNING].map(|()| fresh("frozen")));
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
     // After a busy moment, the pools have all their connections.
     drop([(); 10].map(|()| quorum.acquire(&lock(&fresh("busy"), Duration::ZERO)).unwrap()));
@@ -58,6 +67,9 @@ fn every_lock_is_free_in_time_if_hung_callers_fill_the_pool_of_a_frozen_home() {
         has_begun.iter().take(names.len()).for_each(drop);
         stop(&servers[0]);
         frozen.wait();
+        for _ in 0..LATER {
+            scope.spawn(|| drop(quorum.acquire(&lock(&fresh("later"), Duration::ZERO))));
+        }
         let deadline = Instant::now() + stated(2 * IDLE_LIMIT + 4 * ANSWER_WITHIN);
         let next =
             names.iter().try_for_each(|name| elsewhere.acquire(&lock(name, deadline - Instant::now())).map(drop));
