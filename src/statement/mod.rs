@@ -4,6 +4,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod backend;
+mod bytes;
 pub(crate) mod holder;
 #[cfg(feature = "async")]
 pub(crate) mod nonce;
@@ -17,10 +18,10 @@ use std::time::Duration;
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
-    sql_types::Binary,
 };
 
 use self::backend::{FromRow, NamedLockBackend, Sql};
+pub(crate) use self::bytes::push_bytes;
 #[cfg(test)]
 use crate::driver::script::Scripted;
 use crate::name::LockName;
@@ -61,14 +62,6 @@ pub(crate) fn push_name<'b, DB: NamedLockBackend>(
     name: &'b LockName,
 ) -> QueryResult<()> {
     push_bytes(out, name.as_str().as_bytes())
-}
-
-/// Binds bytes that `SET NAMES` must not change. mysql_async sends them as a text, which MySQL would convert without the cast.
-pub(crate) fn push_bytes<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, bytes: &'b [u8]) -> QueryResult<()> {
-    out.push_sql("CAST(");
-    DB::bind::<Binary, _>(out, bytes)?;
-    out.push_sql(" AS BINARY)");
-    Ok(())
 }
 
 /// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.

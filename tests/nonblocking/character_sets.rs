@@ -1,4 +1,4 @@
-//! Names, keys and error texts are the same bytes on both drivers, whatever `SET NAMES` says.
+//! Names, keys and error texts are the same bytes on both drivers, whatever the session's character sets.
 
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{
@@ -19,9 +19,19 @@ async fn an_async_session_with_another_character_set_shares_locks_tokens_and_job
     let database = database();
     let mut ordinary = database.connect();
     ordinary.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
-    for charset in ["utf8mb4", "latin1", "ascii", "gbk", "sjis", "binary"] {
+    for charset in [
+        "NAMES utf8mb4",
+        "NAMES latin1",
+        "NAMES ascii",
+        "NAMES gbk",
+        "NAMES sjis",
+        "NAMES binary",
+        "CHARACTER SET latin1",
+        "character_set_connection = latin1",
+        "character_set_connection = ucs2",
+    ] {
         let (name, mut conn) = (fresh(TEXT), connect().await);
-        conn.batch_execute(&format!("USE {}; SET NAMES {charset}", database.name)).await.unwrap();
+        conn.batch_execute(&format!("USE {}; SET {charset}", database.name)).await.unwrap();
 
         let first = ordinary.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap();
         let mut guard = NamedLock::new(&name).unwrap().acquire(conn).await.unwrap();

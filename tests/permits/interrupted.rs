@@ -54,7 +54,7 @@ fn a_struck_statement_costs_a_section_its_permit_at_most() {
     let lock = SharedLock::new(&*name).unwrap();
     for lock in [permits(&name, 2).permit(), permits(&name, 2).permits(2).unwrap(), lock.shared()] {
         strike_each(&lock, &["FIELD(CONNECTION_ID()"], is_interrupted);
-        strike_each(&lock, &["RELEASE_LOCK(CAST(? AS BINARY)), "], Outcome::is_ok);
+        strike_each(&lock, &["RELEASE_LOCK(UNHEX(CONVERT(? USING ascii))), "], Outcome::is_ok);
     }
     strike_each(&permits(&name, 2).permits(2).unwrap(), &["SLEEP("], is_interrupted);
     strike_each(&lock.exclusive(), &["GET_LOCK("], is_interrupted);

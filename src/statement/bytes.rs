@@ -1,0 +1,52 @@
+//! Binds bytes so that no character set of the session changes them.
+//!
+//! mysql_async sends all bytes as text, which a server converts before any cast in the statement applies. Hexadecimal digits survive that.
+
+use std::io::Write;
+
+use diesel::{
+    mysql::{Mysql, MysqlType},
+    query_builder::AstPass,
+    result::QueryResult,
+    serialize::{self, IsNull, Output, ToSql},
+    sql_types::HasSqlType,
+};
+
+use super::backend::NamedLockBackend;
+
+pub(crate) fn push_bytes<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, bytes: &'b [u8]) -> QueryResult<()> {
+    out.push_sql("UNHEX(CONVERT(");
+    DB::bind::<Hex, _>(out, bytes)?;
+    // In a character set such as `ucs2`, a digit has several bytes.
+    out.push_sql(" USING ascii))");
+    Ok(())
+}
+
+struct Hex;
+
+impl HasSqlType<Hex> for Mysql {
+    fn metadata((): &mut ()) -> MysqlType {
+        MysqlType::Blob
+    }
+}
+
+#[cfg(feature = "mariadb")]
+impl HasSqlType<Hex> for super::backend::Mariadb {
+    fn metadata((): &mut ()) -> MysqlType {
+        MysqlType::Blob
+    }
+}
+
+impl<DB: NamedLockBackend> ToSql<Hex, DB> for [u8] {
+    fn to_sql<'b>(&'b self, out: &mut Output<'b, '_, DB>) -> serialize::Result {
+        // The longest name fits, so that Diesel's buffer is allocated only once.
+        let mut digits = [[0; 2]; 192];
+        for chunk in self.chunks(digits.len()) {
+            for (pair, byte) in digits.iter_mut().zip(chunk) {
+                *pair = [byte >> 4, byte & 15].map(|half| b"0123456789ABCDEF"[usize::from(half)]);
+            }
+            out.write_all(digits[..chunk.len()].as_flattened())?;
+        }
+        Ok(IsNull::No)
+    }
+}
