@@ -31,6 +31,7 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
     let name = fresh("beside");
     // -1 is one exclusive section.
     let (running, most, exclusive) = (AtomicI32::new(0), AtomicI32::new(0), AtomicU32::new(0));
+    let wait_for_overlap = || wait_until("two shared sections to run at once", || most.load(Ordering::SeqCst) > 1);
     thread::scope(|scope| {
         for _ in 0..6 {
             scope.spawn(|| {
@@ -40,6 +41,7 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
                         let now = running.fetch_add(1, Ordering::SeqCst) + 1;
                         assert!(now > 0, "beside an exclusive section");
                         most.fetch_max(now, Ordering::SeqCst);
+                        wait_for_overlap();
                         thread::sleep(Duration::from_millis(3));
                         running.fetch_sub(1, Ordering::SeqCst);
                         Ok(())
@@ -51,6 +53,8 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
         for _ in 0..2 {
             scope.spawn(|| {
                 let (mut conn, lock) = (connect(), lock(&name).exclusive().timeout(LONG));
+                // A waiting writer would keep the second reader out.
+                wait_for_overlap();
                 for _ in 0..5 {
                     let outcome: Outcome<()> = lock.run(&mut conn, |_| {
                         assert_eq!(running.fetch_sub(1, Ordering::SeqCst), 0, "an exclusive section is not alone");
@@ -65,7 +69,6 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
         }
     });
     assert_eq!(exclusive.into_inner(), 10);
-    assert!(most.into_inner() > 1, "shared sections never ran at once");
     assert_all_free(&name);
 }
 
