@@ -1,16 +1,19 @@
 //! Runs a closure in one process at a time, across all machines, under a named lock of MySQL or MariaDB (`GET_LOCK`) that your own
 //! Diesel connection holds.
 //!
+//! # A section
+//!
+//! A *section* is a closure that runs while its connection holds a lock. The connection may be plain or pooled.
+//!
 //! ```no_run
 //! use std::time::Duration;
 //!
 //! use diesel::prelude::*;
-//! use diesel_named_lock::{NamedLockError, NamedLockExt};
+//! use diesel_named_lock::NamedLockExt;
 //!
-//! fn update_totals(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
-//!     conn.with_named_lock("shop:totals", Duration::from_secs(10), |conn| {
-//!         diesel::sql_query("REPLACE INTO totals SELECT product, SUM(amount) FROM sales GROUP BY product").execute(conn)?;
-//!         Ok(())
+//! fn restock(conn: &mut MysqlConnection) -> QueryResult<usize> {
+//!     conn.with_named_lock("shop:stock", Duration::from_secs(10), |conn| {
+//!         diesel::sql_query("UPDATE stock SET amount = 10").execute(conn)
 //!     })
 //! }
 //! ```
@@ -23,19 +26,66 @@
 //!
 //! `Ok` means that nobody else held the lock until the end. If that is not certain, the error is [`Lost`](NamedLockError::Lost).
 //!
-#![doc = include_str!("../docs/leak.svg")]
+//! For a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction). If your functions take an enum or a
+//! struct around the connection, use [`NamedLock::run_within`].
 //!
-//! | start here | |
+//! # Migrations
+//!
+//! Of the processes that start together, one migrates and the others wait. This needs the feature `migrations`; see [the guide](docs::migrations).
+//!
+//! ```no_run
+//! # #[cfg(feature = "migrations")] mod example {
+//! # use std::time::Duration;
+//! # use diesel::prelude::*;
+//! use diesel_migrations::{EmbeddedMigrations, embed_migrations};
+//! use diesel_named_lock::migration::{self, MigrationError, MigrationExt};
+//!
+//! const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
+//!
+//! fn migrate(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
+//!     let timeout = Duration::from_secs(600);
+//!     conn.run_pending_migrations_locked(MIGRATIONS, timeout)?;
+//!     // This crate's tables, which only jobs and fencing tokens need.
+//!     conn.run_pending_migrations_locked(migration::MIGRATIONS, timeout)?;
+//!     Ok(())
+//! }
+//! # }
+//! ```
+//!
+//! # A job
+//!
+//! Call this every few minutes on every machine. One of them runs the closure each day, and a failed run is retried; see [the guide](docs::jobs).
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # use diesel::prelude::*;
+//! use diesel_named_lock::job::{JobOutcome, SingletonJob};
+//!
+//! fn tick(conn: &mut MysqlConnection) -> QueryResult<JobOutcome<usize>> {
+//!     SingletonJob::new("shop:clean-up")?
+//!         .per_database()
+//!         .once_per(Duration::from_secs(24 * 60 * 60))
+//!         .run(conn, |conn| diesel::sql_query("DELETE FROM carts").execute(conn))
+//! }
+//! ```
+//!
+//! # The rest
+//!
+//! | for | see |
 //! |---|---|
-//! | [`NamedLockExt`] | the methods on a connection |
-//! | [`NamedLock`] | a lock with options, also over several names |
-//! | [`NamedLockError`] | what can go wrong, and whether the closure ran |
-//! | [`pool`] | threads that wait for a lock without a connection each |
-//! | [`NamedLockGuard`] | a lock that outlives a function |
-//! | `quorum` (feature `quorum`) | a lock over a majority of servers |
-//! | [`docs`] | which method for what, and the guides |
-//! | [`docs::guarantees`] | what is promised, and all limits |
-//! | [`docs::nonblocking`] | async, on `diesel-async` |
+//! | options, and several names at once | [`NamedLock`] |
+//! | what can go wrong, and whether the closure ran | [`NamedLockError`] |
+//! | threads that wait without a connection each | [`pool`] |
+//! | a lock that outlives a function | [`NamedLockGuard`] |
+//! | async, on `diesel-async` | [`docs::nonblocking`] |
+//! | leaders, permits, fencing, quorums, and all guides | [`docs`] |
+//! | what is promised, and all limits | [`docs::guarantees`] |
+//! | what is sent to the server, and the privileges | [`docs::sql_and_grants`] |
+//! | the supported versions of Rust, Diesel and the servers | [`docs::installation`] |
+//!
+//! # Why not `GET_LOCK` by hand
+//!
+#![doc = include_str!("../docs/leak.svg")]
 //!
 //! # Features
 //!
@@ -55,13 +105,7 @@
 //! * `migrations`: module `migration`, which runs Diesel's migrations in one process at a time, and `MIGRATIONS`, which
 //!   make this crate's own tables. It brings `diesel_migrations`.
 //! * `quorum`: module `quorum`, one lock over a majority of servers.
-//! * `cli`: the program `named-lock`, for `cargo install`. It is nothing for a library's dependencies.
-//!
-//! # Rust
-//!
-//! Rust 1.88 is the oldest, as for Diesel 2.4. Cargo's `resolver = "3"` (the default of edition 2024) picks dependencies that your
-//! Rust can build, with one exception: before Rust 1.95, hold back `scheduled-thread-pool`, which r2d2 needs:
-//! `cargo update scheduled-thread-pool --precise 0.2.7`.
+//! * `cli`: the program `named-lock`, for `cargo install`. Do not enable this feature in a library.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // What only some features use.
 #![cfg_attr(

@@ -8,7 +8,7 @@ private_server_tests=(
     after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
     that_the_accounts_limit_refuses what_the_work_left_uncommitted_is_there
 )
-feature_suites=(quorum cli operator "${portable_suites[@]}")
+feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
 expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit)
 

@@ -99,6 +99,14 @@ pub mod comparison {}
 #[doc = include_str!("../../docs/upgrading.md")]
 pub mod upgrading {}
 
+#[doc = include_str!("links.md")]
+#[doc = include_str!("../../docs/installation.md")]
+pub mod installation {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("../../docs/sql-and-grants.md")]
+pub mod sql_and_grants {}
+
 /// See `docs/benchmarks.md` in the repository or the crate's package, which has the figures and their chart.
 pub mod benchmarks {}
 

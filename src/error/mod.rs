@@ -22,7 +22,7 @@ type Diesel = diesel::result::Error;
 /// | the closure has… | variants |
 /// |---|---|
 /// | **not run** | [`InvalidName`](Self::InvalidName), [`InvalidIdleLimit`](Self::InvalidIdleLimit), [`InvalidPermits`](Self::InvalidPermits), [`OpenTransaction`](Self::OpenTransaction), [`AlreadyHeld`](Self::AlreadyHeld), [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Deadlock`](Self::Deadlock), [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken), [`Refused`](Self::Refused), [`PseudoThreadId`](Self::PseudoThreadId) |
-/// | **run**, but perhaps not alone to the end | [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) |
+/// | **run**, but another session may have held the lock during part of it | [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) |
 /// | **run**, and part of it was rolled back | [`TransactionLeftOpen`](Self::TransactionLeftOpen) |
 ///
 /// [`Database`](Self::Database) is an error of the closure itself: it lets `?` turn Diesel's errors into this type.
@@ -164,7 +164,7 @@ pub enum NamedLockError {
         depth: Option<u32>,
     },
 
-    /// Sessions wait for each other's named locks in a circle, and the server chose this one to fail. If two begin to wait at the same
+    /// Sessions deadlocked on named locks, and the server chose this one to fail. If two begin to wait at the same
     /// moment, it may choose both. With a [`NamedLockPool`](crate::pool::NamedLockPool): threads in the queue wait for each other. The
     /// closure has not run, and this section holds nothing. Retry only after the outer section has released its lock.
     #[error("waiting for named lock `{name}` would be a deadlock: acquire locks together, with `NamedLock::all_of`")]
@@ -272,6 +272,8 @@ pub enum NamedLockError {
     },
 
     /// An error of the closure itself, not of the lock. In a section with a transaction, also an error of `BEGIN` or `COMMIT`.
+    ///
+    /// If the statement failed because the session died, the lock was lost, too.
     #[error(transparent)]
     Database(Diesel),
 }
@@ -290,6 +292,9 @@ impl NamedLockError {
     }
 
     /// Returns whether the closure has run: what to check before a retry.
+    ///
+    /// This describes **the section that made the error**. If a closure passes on the `Timeout` of a nested section, this returns `false`
+    /// although the outer closure has run. [`NamedLock::section`](crate::NamedLock::section) keeps the two apart.
     ///
     /// `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
     /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). Also for [`Database`](Self::Database), the error of the closure itself, or
@@ -310,9 +315,12 @@ impl NamedLockError {
 
     /// Returns whether the closure has not run and the same call may succeed later.
     ///
+    /// This describes **the section that made the error**, which may be nested in a closure that has already written. So ask it of the error of
+    /// [`NamedLock::section`](crate::NamedLock::section), as [the guide's retry](crate::docs::timeouts_and_retries#retrying) does.
+    ///
     /// `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Interrupted`](Self::Interrupted),
     /// [`Broken`](Self::Broken) (on another connection), and [`Deadlock`](Self::Deadlock) (after the outer section has released its
-    /// lock). So retry the outermost section, on a new checkout, after a pause.
+    /// lock).
     ///
     /// `false` for [`Lost`](Self::Lost): the closure has run, and only its author knows whether it may run twice. `false` for
     /// [`Database`](Self::Database): ask Diesel's error itself.
@@ -320,16 +328,7 @@ impl NamedLockError {
     /// ```
     /// use diesel_named_lock::NamedLockError;
     ///
-    /// /// `attempt` checks a connection out and runs the outermost section on it.
-    /// fn with_retry<T>(mut attempt: impl FnMut() -> Result<T, NamedLockError>) -> Result<T, NamedLockError> {
-    ///     for pause in [50, 200, 800].map(std::time::Duration::from_millis) {
-    ///         match attempt() {
-    ///             Err(error) if error.is_transient() => std::thread::sleep(pause),
-    ///             outcome => return outcome,
-    ///         }
-    ///     }
-    ///     attempt()
-    /// }
+    /// assert!(!NamedLockError::from(diesel::result::Error::NotFound).is_transient());
     /// ```
     #[must_use]
     pub fn is_transient(&self) -> bool {

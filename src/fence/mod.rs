@@ -80,6 +80,7 @@ pub use self::blocking::{check, next_token};
 pub use self::error::FenceError;
 #[cfg(all(feature = "blocking", feature = "job", feature = "operator"))]
 #[doc(hidden)]
+#[allow(deprecated)]
 pub use crate::deprecated::FenceExt;
 
 /// A number that orders the holders of one lock: a later holder has a larger token, never the same one.

@@ -58,7 +58,7 @@ pub fn next_token<C: AnyConnection>(
 /// database on another.
 ///
 /// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no newer token is issued.
-/// [`fence::check`](crate::fence::check) says more.
+/// [`fence::check`](crate::fence::check) says more. Three round trips if the check passes.
 ///
 /// If the future is dropped, the connection is marked broken.
 ///

@@ -1,0 +1,24 @@
+use std::time::Duration;
+
+use diesel::prelude::*;
+use diesel_named_lock::NamedLockExt;
+
+diesel::table! { orders { id -> Integer, customer -> Integer, paid -> Bool } }
+
+pub fn pay(conn: &mut MysqlConnection, order: i32) -> QueryResult<()> {
+    let order = orders::table.find(order);
+    loop {
+        let customer: i32 = order.select(orders::customer).first(conn)?;
+        let name = format!("customer:{customer}");
+        let is_done = conn.with_named_lock_transaction(name, Duration::from_secs(30), |conn| {
+            // The order may have moved to another customer during the wait.
+            if order.select(orders::customer).for_update().first::<i32>(conn)? != customer {
+                return Ok(false);
+            }
+            diesel::update(order).set(orders::paid.eq(true)).execute(conn).map(|_| true)
+        })?;
+        if is_done {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! docs/sql-and-grants.md is true. `tests/operator/privileges.rs` and `tests/migration/own_tables.rs` test its other grants.
+
+use std::{error::Error, sync::mpsc, time::Duration};
+
+use diesel::{
+    connection::{Instrumentation, InstrumentationEvent},
+    dsl::sql,
+    prelude::*,
+    sql_types::{Nullable, Text},
+};
+use diesel_named_lock::{
+    NamedLock, fence,
+    job::{SingletonJob, read_ledger},
+    nonblocking,
+    permits::SharedLock,
+};
+use testkit::{formats::database_of, world::*};
+
+const PAGE: &str = include_str!("../../docs/sql-and-grants.md");
+
+fn recorder() -> (impl Instrumentation, mpsc::Receiver<String>) {
+    let (queries, sent) = mpsc::channel();
+    let record = move |event: InstrumentationEvent<'_>| {
+        if let InstrumentationEvent::StartQuery { query, .. } = event {
+            queries.send(query.to_string().split(" -- binds").take(1).collect()).unwrap();
+        }
+    };
+    (record, sent)
+}
+
+/// Returns the statements of the page's block of SQL, with the abbreviation for the name expanded.
+fn documented() -> Vec<String> {
+    let between = |start, end| PAGE.split_once(start).unwrap().1.split_once(end).unwrap().0;
+    let block = between("```sql\n", ";\n```").replace(":name", between("`:name` stands for `", "`"));
+    let words = block.lines().filter(|line| !line.starts_with("--")).flat_map(str::split_whitespace);
+    Vec::from_iter(words).join(" ").split("; ").map(String::from).collect()
+}
+
+#[test]
+fn a_section_sends_the_statements_of_the_page() {
+    let (mut conn, (record, sent)) = (connect(), recorder());
+    conn.set_instrumentation(record);
+    NamedLock::new(fresh("sql")).unwrap().run(&mut conn, |_| QueryResult::Ok(())).unwrap();
+    assert_eq!(Vec::from_iter(sent.try_iter()), documented());
+}
+
+#[tokio::test]
+async fn an_async_section_adds_only_the_nonce() {
+    let (mut conn, (record, sent)) = (testkit::nonblocking::connect().await, recorder());
+    diesel_async::AsyncConnection::set_instrumentation(&mut conn, record);
+    nonblocking::NamedLock::new(fresh("sql")).unwrap().run(&mut conn, async |_| QueryResult::Ok(())).await.unwrap();
+    let without_nonce = sent.try_iter().map(|query| format!("SELECT {}", query.split_once(") nonce, ").unwrap().1));
+    assert_eq!(Vec::from_iter(without_nonce), documented());
+}
+
+#[test]
+fn locks_need_no_privilege_and_leave_the_variables_of_the_session_unchanged() {
+    let database = database_of("54a3d8e");
+    // An account needs some privilege in a database to select it.
+    let mut conn = database.connect_with_grants(&["CREATE ON unrelated"]);
+    let variables = "SHOW SESSION VARIABLES WHERE Variable_name NOT IN ('timestamp', 'statement_id')";
+    let variables = |conn: &mut _| sql::<(Text, Nullable<Text>)>(variables).load::<(String, Option<String>)>(conn);
+    let (before, shared) = (variables(&mut conn).unwrap(), SharedLock::new(fresh("shared")).unwrap());
+    for lock in [NamedLock::new(fresh("plain")).unwrap(), shared.shared(), shared.exclusive()] {
+        lock.idle_limit(PATIENCE).run_transaction(&mut conn, |_| QueryResult::Ok(())).unwrap();
+    }
+    assert_eq!(variables(&mut conn).unwrap(), before);
+}
+
+type Call = fn(&mut MysqlConnection) -> Result<(), Box<dyn Error>>;
+
+fn job() -> SingletonJob {
+    SingletonJob::new("invoices").unwrap().per_database()
+}
+
+#[test]
+fn each_feature_works_with_the_grants_of_the_page_and_needs_them_all() {
+    let calls: [(&str, Call); 6] = [
+        ("`fence::next_token`", |conn| {
+            let name = fresh("token");
+            NamedLock::new(&name)?.run(conn, |conn| Ok(fence::next_token(conn, &name).map(drop)?))
+        }),
+        ("`fence::check`", |conn| Ok(conn.transaction(|conn| fence::check(conn, "report", 3.into()))?)),
+        ("a job with a ledger", |conn| job().once_for(fresh("key")).run(conn, |_| Ok(())).map(drop)),
+        ("`status`", |conn| Ok(job().status(conn).map(|_| read_ledger(conn))?.map(drop)?)),
+        ("`make_due`", |conn| Ok(job().once_for("monday").make_due(conn)?)),
+        ("`remove_keys_older_than`", |conn| Ok(job().remove_keys_older_than(conn, Duration::ZERO).map(drop)?)),
+    ];
+    let database = database_of("54a3d8e");
+    for (feature, call) in calls {
+        let row = PAGE.lines().rfind(|line| line.starts_with(&format!("| {feature}"))).unwrap();
+        let (privileges, table) = row.rsplit('`').nth(1).unwrap().split_once(" ON ").unwrap();
+        for withheld in privileges.split(", ").map(Some).chain([None]) {
+            let granted = Vec::from_iter(privileges.split(", ").filter(|&one| Some(one) != withheld).chain(["INDEX"]));
+            let outcome = call(&mut database.connect_with_grants(&[&format!("{} ON {table}", granted.join(", "))]));
+            assert_eq!(outcome.is_ok(), withheld.is_none(), "{feature} without {withheld:?}: {outcome:?}");
+        }
+    }
+}
