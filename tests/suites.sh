@@ -82,7 +82,7 @@ finish_suites() {
 }
 
 run_suite() {
-    local server title suite options log passed failed status=0 start=$SECONDS
+    local server title suite options log passed failed skipped status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
     log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
@@ -91,12 +91,14 @@ run_suite() {
         $options "${arguments[@]}" >"$log" 2>&1 || status=$?
     [ -z "$torture" ] || cat "$log"
     read -r passed failed <<<"$(awk '/^test result: / { passed = $4; failed = $6 } END { print passed + 0, failed + 0 }' "$log")"
+    skipped=$(grep -c 'SKIPPED: ' "$log") || true
+    passed=$((passed - skipped))
     if [ "$status" != 0 ]; then
         failed=$((failed > 0 ? failed : 1))
         echo "FAILED on $title: $suite, with status $status$(failures <"$log")" >>"$logs/failures"
     fi
-    printf '%s\t%d\t%d\n' "$title" "$passed" "$failed" >>"$logs/results"
-    say "$title, $suite: $passed passed, $failed failed ($((SECONDS - start)) s)"
+    printf '%s\t%d\t%d\t%d\n' "$title" "$passed" "$failed" "$skipped" >>"$logs/results"
+    say "$title, $suite: $passed passed, $failed failed, $skipped skipped ($((SECONDS - start)) s)"
 }
 
 # Prints the failed tests of a log, each with the end of its message and without its backtrace.

@@ -77,7 +77,7 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
 #[test]
 fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_called_busy() {
     if is_mysql() {
-        return;
+        return skip("MariaDB");
     }
     let (mut conn, name) = (connect(), fresh("limited"));
     let elsewhere = hold_elsewhere(&name);

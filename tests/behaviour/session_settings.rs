@@ -241,7 +241,7 @@ const LIMIT_STATEMENTS: &str = "max_execution_time = 1000";
 #[test]
 fn a_limit_of_select_statements_does_not_shorten_a_wait_of_any_kind() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let lock = |what| NamedLock::new(fresh(what)).unwrap();
     for timeout in [Duration::from_millis(2300), Duration::from_secs(2)] {

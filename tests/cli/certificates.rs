@@ -6,6 +6,7 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_types::Text};
 use tempfile::TempDir;
 use test_server::{Product, Server};
 use testkit::program::Finished;
+use testkit::world::skip;
 
 use crate::stage::*;
 
@@ -28,7 +29,6 @@ struct TlsServer {
 impl TlsServer {
     fn start(certificate: &str) -> Option<Self> {
         if testkit::world::is_mysql_5_7() {
-            eprintln!("NOT TESTED: this server has no TLS that the program supports");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -61,7 +61,7 @@ impl TlsServer {
 
 #[test]
 fn an_option_file_encrypts_when_it_does_for_the_mariadb_client() {
-    let Some(server) = TlsServer::start("signed.pem") else { return };
+    let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     for (options, encrypts) in [
         ("[client-server]\nssl-ca=ca.pem", true),
         ("[client-mariadb]\nssl-ca=ca.pem", true),
@@ -81,7 +81,7 @@ fn an_option_file_encrypts_when_it_does_for_the_mariadb_client() {
 
 #[test]
 fn an_option_file_never_weakens_the_url() {
-    let Some(server) = TlsServer::start("signed.pem") else { return };
+    let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     for options in ["ssl-mode=DISABLED", "ssl-mode=PREFERRED", "skip-ssl", "ssl"] {
         for query in ["ssl_ca=ca.pem", "ssl_mode=required", "ssl-mode=REQUIRED"] {
             assert_eq!(server.log_in(query, options).stderr, "", "{query}, {options}");
@@ -100,7 +100,7 @@ fn an_option_file_never_weakens_the_url() {
 /// After `max_connect_errors` of them, the server would block the host.
 #[test]
 fn verify_ca_breaks_no_handshake() {
-    let Some(server) = TlsServer::start("signed.pem") else { return };
+    let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     let before = server.failed_handshakes();
     assert_eq!(server.log_in("ssl_mode=verify_ca&ssl_ca=ca.pem", "").status, 0);
     assert_eq!(server.failed_handshakes(), before);
@@ -110,9 +110,9 @@ fn verify_ca_breaks_no_handshake() {
 #[test]
 fn a_certificate_that_is_not_supported_has_a_remedy() {
     for (certificate, remedy) in [("version_1.pem", "-extfile"), ("ca.pem", "CA:FALSE")] {
-        let Some(server) = TlsServer::start(certificate) else { return };
+        let Some(server) = TlsServer::start(certificate) else { return skip("a server with TLS") };
         assert_one_sentence(&server.log_in("ssl_ca=ca.pem", "").stderr, remedy);
     }
-    let Some(server) = TlsServer::start("self_signed.pem") else { return };
+    let Some(server) = TlsServer::start("self_signed.pem") else { return skip("a server with TLS") };
     assert_eq!(server.log_in("ssl_ca=self_signed.pem", "").stderr, "");
 }

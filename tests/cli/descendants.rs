@@ -120,7 +120,7 @@ fn a_host_that_vanishes_kills_its_work_before_it_loses_the_lock() {
 #[test]
 fn the_idle_limit_is_a_minute_by_default() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let name = fresh("minute");
     let program = Program::start(&mut tool(&["run", &name, "-c", "echo ready; read line"]));
@@ -252,7 +252,7 @@ fn a_daemon_survives_a_normal_end() {
 
 #[test]
 fn the_first_process_of_a_container_reaps_orphans() {
-    let Some(mut container) = container() else { return };
+    let Some(mut container) = container() else { return skip("user namespaces") };
     // A zombie can still be signalled. One is a descendant of the command, and one is not.
     let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
         for orphan in $OTHER $(sleep 240 >/dev/null & echo $!); do while kill $orphan; do sleep 0.05; done; done'"#;

@@ -6,7 +6,7 @@ use diesel_named_lock::NamedLock;
 use serde_json::Value;
 use testkit::{
     program::Program,
-    world::{connect, fresh, hold_elsewhere, id, is_mysql, wait_until},
+    world::{connect, fresh, hold_elsewhere, id, is_mysql, skip, wait_until},
 };
 
 use crate::stage::*;
@@ -66,7 +66,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
 #[test]
 fn a_server_that_lists_no_locks_is_told_what_would_help() {
     if is_mysql() {
-        return;
+        return skip("MariaDB");
     }
     let server = private_server();
     for arguments in [&["list"][..], &["list", "--json"]] {

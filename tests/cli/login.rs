@@ -5,7 +5,7 @@ use std::{fs, net::TcpListener};
 use diesel::{connection::SimpleConnection, prelude::*};
 use testkit::{
     program::Program,
-    world::{connect, fresh, has_tls, is_mysql, server, wait_until},
+    world::{connect, fresh, has_tls, is_mysql, server, skip, wait_until},
 };
 
 use crate::{stage::*, terminal::Terminal};
@@ -135,7 +135,7 @@ fn certificates() -> Option<String> {
 
 #[test]
 fn only_verify_identity_checks_the_name_and_all_modes_check_the_authority() {
-    let Some(folder) = certificates() else { return };
+    let Some(folder) = certificates() else { return skip("MySQL's own certificates") };
     let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE SSL")), server().tcp_url());
     let run = |mode: &str, ca: &str| {
         finish(tool_at(&format!("{url}?{mode}&ssl_ca={folder}/{ca}"), &["run", "-w", "1h", &fresh("tls"), "true"]))
@@ -155,7 +155,7 @@ fn a_client_certificate_implies_encryption() {
     };
     assert_one_sentence(&holder(server().tcp_url(), "/dev/null", "/no/key").stderr, "/no/key: No such file");
     assert_eq!(holder(server().tcp_url(), "/dev/null", "/dev/null").status, 69);
-    let Some(folder) = certificates() else { return };
+    let Some(folder) = certificates() else { return skip("MySQL's own certificates") };
     let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE X509")), server().tcp_url());
     let free = holder(&url, &format!("{folder}/client-cert.pem"), &format!("{folder}/client-key.pem"));
     assert_eq!(free.status, 1, "{}", free.stderr);

@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use testkit::world::{fresh, hold_elsewhere, server};
+use testkit::world::{fresh, hold_elsewhere, server, skip};
 
 use crate::stage::*;
 
@@ -43,7 +43,7 @@ fn a_closed_pipe_is_no_panic_and_changes_no_status() {
 
 #[test]
 fn a_full_disk_is_told() {
-    let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else { return };
+    let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else { return skip("/dev/full") };
     let written = bare_tool(&["init"]).stdout(full).output().expect("a program");
     assert_eq!(written.status.code(), Some(74));
     assert_one_sentence(&String::from_utf8_lossy(&written.stderr), "can't write to standard output");

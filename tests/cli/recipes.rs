@@ -54,7 +54,7 @@ fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
 
 #[test]
 fn the_entry_point_lets_its_work_clean_up_when_the_container_is_stopped() {
-    let Some(mut container) = container() else { return };
+    let Some(mut container) = container() else { return skip("user namespaces") };
     let (line, _folder) = recipe("ENTRYPOINT ", "import", "job");
     container.args(["sh", "-c", r#"exec 3<&0; { read line <&3; kill 1; } & exec "$@""#, "sh"]);
     let mut program = Program::start(container.args(serde_json::from_str::<Vec<String>>(&line).unwrap()));

@@ -11,7 +11,8 @@ use testkit::{
     program::Program,
     proxy::Proxy,
     world::{
-        assert_free, assert_free_soon, fresh, get_lock, hold_elsewhere, holder, is_alive, kill, server, wait_until,
+        assert_free, assert_free_soon, fresh, get_lock, hold_elsewhere, holder, is_alive, kill, server, skip,
+        wait_until,
     },
 };
 
@@ -168,7 +169,7 @@ fn a_signal_ends_the_wait() {
 /// There, a process gets only the signals that it handles.
 #[test]
 fn a_signal_ends_the_wait_of_the_first_process_of_a_container() {
-    let Some(mut container) = container() else { return };
+    let Some(mut container) = container() else { return skip("user namespaces") };
     let (server, program) = (private_server(), env!("CARGO_BIN_EXE_named-lock"));
     let mut holder = connect_to(&server);
     assert_eq!(get_lock(&mut holder, "busy", 0), Some(1));

@@ -36,7 +36,6 @@ pub fn shell(script: &str) -> Command {
 pub fn container() -> Option<Command> {
     let options = ["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"];
     if !program("unshare").args(options).arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("NOT TESTED: this system allows no containers");
         return None;
     }
     let mut command = program("unshare");

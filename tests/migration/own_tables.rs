@@ -93,7 +93,7 @@ mod galera {
     #[test]
     fn two_nodes_create_the_tables_at_the_same_time() {
         if is_mysql() {
-            return;
+            return skip("MariaDB");
         }
         let (cluster, barrier) = (Cluster::start(), Barrier::new(2));
         let current = definitions(&mut database_of("54a3d8e").connect());

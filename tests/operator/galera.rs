@@ -17,7 +17,7 @@ use crate::report::*;
 #[test]
 fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
     if is_mysql() {
-        return;
+        return skip("MariaDB");
     }
     let cluster = Cluster::start();
     let mut conn = connect_to(&cluster.nodes[0]);
@@ -43,7 +43,7 @@ fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
 #[test]
 fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     if is_mysql() {
-        return;
+        return skip("MariaDB");
     }
     let cluster = Cluster::start();
     let (mut operator, connect) = (connect_to(&cluster.nodes[0]), || connect_to(&cluster.nodes[0]));

@@ -21,7 +21,7 @@ use crate::report::*;
 #[test]
 fn two_members_of_a_group_both_grant_the_same_lock_even_if_one_has_failed() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let servers = start_group::<2>(Mode::MultiPrimary);
     let [mut on_first, mut on_second] = servers.each_ref().map(connect_to);
@@ -49,7 +49,7 @@ fn two_members_of_a_group_both_grant_the_same_lock_even_if_one_has_failed() {
 #[test]
 fn a_primary_is_a_danger_once_it_is_demoted_or_has_lost_its_majority_or_left_its_group() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let mut servers = start_group::<3>(Mode::SinglePrimary);
     let report = |server: &Server| server_report(&mut connect_to(server)).unwrap();

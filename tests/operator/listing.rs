@@ -126,7 +126,7 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
 #[test]
 fn waiters_of_which_the_server_does_not_say_for_what_are_listed_apart() {
     if is_mysql() {
-        return; // It always says.
+        return skip("MariaDB"); // It always says.
     }
     let (name, ran) = (LockName::new(fresh("unassigned_waiters")).unwrap(), Order::default());
     let holding = hold_elsewhere(name.as_str());

@@ -94,7 +94,7 @@ fn a_session_that_would_hide_rows_is_refused_instead_of_a_report_or_a_list_with_
 #[test]
 fn a_pool_of_few_threads_is_reported_and_is_enough_for_threads_that_wait_in_a_named_lock_pool() {
     if is_mysql() {
-        return; // There it is a plugin, for a server that Oracle sells.
+        return skip("MariaDB"); // There it is a plugin, for a server that Oracle sells.
     }
     let options = ["--thread-handling=pool-of-threads", "--thread-pool-max-threads=4"];
     let server = start(&options);

@@ -35,7 +35,7 @@ fn router(routing: &str, others: &str) -> Proxy {
 #[test]
 fn mysql_router_is_recognized_by_its_connection_attributes() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let report = server_report(&mut router("", "").connect()).unwrap();
     assert_found(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
@@ -45,7 +45,7 @@ fn mysql_router_is_recognized_by_its_connection_attributes() {
 #[test]
 fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_seconds_are_a_timeout() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let (router, name) = (router("", ""), fresh("fraction"));
     let _elsewhere = hold_elsewhere(&name);
@@ -60,7 +60,7 @@ fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_
 #[test]
 fn behind_a_mysql_router_that_shares_sessions_a_section_has_one_of_its_own() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let pool = "[connection_pool]\nmax_idle_server_connections=8\n";
     let (router, name) = (router("connection_sharing=1\nconnection_sharing_delay=0", pool), fresh("shared"));
@@ -95,7 +95,7 @@ fn behind_a_mysql_router_that_shares_sessions_a_section_has_one_of_its_own() {
 #[test]
 fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_holds_one() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     const IDLE: Duration = Duration::from_secs(2);
     let pool = format!("[connection_pool]\nmax_idle_server_connections=8\nidle_timeout={}\n", IDLE.as_secs());

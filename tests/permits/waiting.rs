@@ -125,7 +125,7 @@ fn a_section_that_does_not_wait_tries_once() {
 #[test]
 fn the_execution_time_limit_of_a_session_of_mysql_shortens_no_wait() {
     if !is_mysql() {
-        return;
+        return skip("MySQL");
     }
     let name = fresh("limited");
     let holding = hold(permits(&name, 1).permit());

@@ -22,6 +22,8 @@ static CLUSTER: Shared<Cluster> = Shared::new(Cluster::start);
 fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);
+    } else {
+        testkit::world::skip("MariaDB");
     }
 }
 

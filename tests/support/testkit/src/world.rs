@@ -1,6 +1,7 @@
 //! What every test needs: the server, connections to it, and a second session that looks on.
 
 use std::{
+    io::{self, Write},
     sync::{
         LazyLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -31,6 +32,12 @@ pub const PATIENCE: Duration = Duration::from_secs(240);
 
 pub fn server() -> &'static Server {
     Server::shared()
+}
+
+/// Reports that this test ends early, for want of something. `tests/run` counts it as skipped.
+pub fn skip(needs: &str) {
+    // The harness would swallow `eprintln!` in a test that passes.
+    io::stderr().write_all(format!("SKIPPED: needs {needs}\n").as_bytes()).expect("standard error");
 }
 
 pub fn is_mysql() -> bool {
