@@ -28,14 +28,18 @@ pub(super) fn clear_on_error<C: AnyConnection, T, E>(
     result.inspect_err(|_| clear(conn))
 }
 
+/// Empties the cache after a failed statement.
+pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
+    // That driver never hangs on a failed statement, and would leave all cached ones open on the server.
+    if !wraps_async::<C>() {
+        clear_on_any_driver(conn);
+    }
+}
+
 /// Empties the cache. If its setting can't be found out, it stays off, which is slower but never wrong.
 ///
 /// The probe overwrites the server's record of the last error.
-pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
-    // That driver never hangs on a failed statement, and would leave all cached ones open on the server.
-    if wraps_async::<C>() {
-        return;
-    }
+pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
     let was_on = {
         let mut conn = scopeguard::guard(&mut *conn, switch_off);
         (0..PROBE_ATTEMPTS).find_map(|_| is_on(*conn).ok())

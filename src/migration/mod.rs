@@ -354,7 +354,7 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
     let database = ready(current_database::<Blocking, C>(conn));
     let database = database.map_err(|failed| MigrationError::unplanned(failed.error))?;
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
-    cache::clear(conn);
+    cache::clear_on_any_driver(conn);
     let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))
 }
