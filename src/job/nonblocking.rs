@@ -21,7 +21,7 @@ use crate::{
     job,
     lock::{
         nonblocking::{
-            cancel::{Connection, finished, poison_on_drop},
+            cancel::{Connection, finished, kill_on_drop, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, HeldLock},
             work::{AsyncWork, caught},
@@ -440,7 +440,7 @@ where
     E: From<JobError> + Display + Send,
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
-    let mut preparing = poison_on_drop(conn.connection());
+    let mut preparing = kill_on_drop(conn.connection());
     let prepared = job.prepare::<Nonblocking, P::Target>(&mut preparing).await;
     let (job, autocommits) = match finished(preparing, prepared) {
         Ok(prepared) => prepared,
@@ -523,7 +523,7 @@ async fn acquire<P: Connection>(
         Ok(held_lock) => return Ok(held_lock),
         Err(failure) => failure.with_holder().await.into_parts(),
     };
-    let mut conn = poison_on_drop(conn.connection());
+    let mut conn = kill_on_drop(conn.connection());
     let skip = job.not_acquired::<Nonblocking, P::Target>(&mut conn, error).await;
     Err(finished(conn, skip))
 }

@@ -484,6 +484,7 @@ async fn a_connection_whose_job_is_dropped_before_the_lock_fails_the_test_of_a_p
         if polled(polls, run(&job, &mut conn)).await.is_some() {
             break;
         }
-        assert!(conn.ping(&Verified).await.is_err(), "after {polls} polls");
+        // The ping of diesel-async 0.9 does not check its result, so the first one may accept the job's response.
+        assert!(conn.ping(&Verified).await.and(conn.ping(&Verified).await).is_err(), "after {polls} polls");
     }
 }

@@ -182,7 +182,7 @@ pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_,
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
-/// Also kills the session, since a pool may ignore the mark. For a connection that holds no lock.
+/// Also kills the session, since a pool may ignore the mark. An outer section loses its lock, as when any section is dropped.
 pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::hang_up))
 }

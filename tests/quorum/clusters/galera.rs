@@ -11,7 +11,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     clusters::{galera::Cluster, kill_9, resume, stop},
-    world::{fresh, get_lock},
+    world::{fresh, get_lock, skip},
 };
 
 use super::*;
@@ -23,7 +23,7 @@ fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);
     } else {
-        testkit::world::skip("MariaDB");
+        skip("MariaDB");
     }
 }
 

@@ -7,7 +7,7 @@ use testkit::{
         group::{Mode, start_group, switch_over_to},
         kill_9,
     },
-    world::fresh,
+    world::{fresh, skip},
 };
 
 use super::*;
@@ -42,7 +42,7 @@ fn sections_on_several_homes_of_a_group_read_what_the_last_one_wrote_if_they_wai
 #[test]
 fn a_section_survives_the_kill_of_one_member_of_a_group_and_not_of_two() {
     if Product::wanted().is_mariadb() {
-        return testkit::world::skip("MySQL");
+        return skip("MySQL");
     }
     let members = start_group(Mode::MultiPrimary);
     let (quorum, name, table) = (quorum_of(&members), fresh("killed"), table_on(&members, &members[0]));
@@ -78,7 +78,7 @@ fn assert_home(quorum: &TestQuorum, member: &Server, table: &str, n: u32) {
 #[test]
 fn the_home_in_a_group_is_its_primary_and_the_new_one_after_a_switchover_and_after_a_failover() {
     if Product::wanted().is_mariadb() {
-        return testkit::world::skip("MySQL");
+        return skip("MySQL");
     }
     let members = single_primary();
     let (one, other, name) = (quorum_of(&members), quorum_of(&members), fresh("primary"));
