@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use diesel::{QueryResult, sql_query};
-use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
+use diesel_async::{AnsiTransactionManager, AsyncConnection, AsyncMysqlConnection, RunQueryDsl, TransactionManager};
 use diesel_named_lock::nonblocking::{NamedLock, fence, job::SingletonJob};
 use test_server::Server;
 
@@ -20,10 +20,9 @@ pub async fn measure(server: &Server) -> Vec<Figure> {
         LOCK.run(conn, async |conn| Ok(fence::next_token(conn, NAME).await?)).await
     };
     let token = draw(conn).await.expect("a token");
-    let check = conn.transaction(async |conn| {
-        QueryResult::Ok(counted(conn, async |conn| Ok(fence::check(conn, NAME, token).await?)).await)
-    });
-    let check = check.await.expect("a transaction");
+    AnsiTransactionManager::begin_transaction(conn).await.expect("BEGIN");
+    let check = counted(conn, async |conn| Ok(fence::check(conn, NAME, token).await?)).await;
+    AnsiTransactionManager::commit_transaction(conn).await.expect("COMMIT");
     let [often, warm] = [job("often").at_most_every(Duration::from_micros(1)), job("warm")].map(SingletonJob::from);
     let counts = [
         ("a section", counted(conn, async |conn| LOCK.run(conn, async |_| Ok(())).await).await),
