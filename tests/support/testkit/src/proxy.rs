@@ -35,7 +35,7 @@ struct Wire {
     client: TcpStream,
     server: TcpStream,
     mode: Mutex<Mode>,
-    /// While it is silent, the client has said something that did not get through.
+    /// While it is silent, a request or a response did not get through.
     withholds: AtomicBool,
 }
 
@@ -85,7 +85,7 @@ impl Proxy {
         self.each(|wire| wire.set(Mode::Forward));
     }
 
-    /// Until the client says something that does not get through.
+    /// Until a request, or the response to one that was in flight, does not get through.
     pub fn until_withheld(&self) {
         wait_until("something to be withheld", || {
             lock(&self.shared.wires).iter().any(|wire| wire.withholds.load(Ordering::Relaxed))
@@ -151,8 +151,8 @@ impl Shared {
         let wire = Arc::new(Wire { client, server, mode, withholds });
         lock(&self.wires).push(Arc::clone(&wire));
         let back = Arc::clone(&wire);
-        thread::spawn(move || wire.pump(&wire.client, &wire.server, || wire.withholds.store(true, Ordering::Relaxed)));
-        thread::spawn(move || back.pump(&back.server, &back.client, || ()));
+        thread::spawn(move || wire.pump(&wire.client, &wire.server));
+        thread::spawn(move || back.pump(&back.server, &back.client));
     }
 }
 
@@ -167,7 +167,7 @@ impl Wire {
         }
     }
 
-    fn pump(&self, mut from: &TcpStream, mut to: &TcpStream, withhold: impl Fn()) {
+    fn pump(&self, mut from: &TcpStream, mut to: &TcpStream) {
         let mut buffer = [0; 16 * 1024];
         // What was read and not yet written; `Some(0)` is the end.
         let mut read = None;
@@ -185,7 +185,7 @@ impl Wire {
                 (Mode::Ended, _) => return,
                 (_, None) => {}
                 (Mode::Silent, Some(_)) => {
-                    withhold();
+                    self.withholds.store(true, Ordering::Relaxed);
                     drop(mode);
                     thread::sleep(POLL);
                 }
