@@ -134,8 +134,11 @@ fn overwritten(before: &Write, write: &Write, history: &History) -> Violation {
 fn missing_updates(history: &History) -> Vec<Violation> {
     let mut written: HashMap<u64, usize> = HashMap::new();
     history.writes.iter().for_each(|write| *written.entry(write.section).or_default() += 1);
+    let count = |section: u64| written.get(&section).copied().unwrap_or(0);
+    // An inner section is rolled back with the transaction of its outer one, which has the previous number and is judged by itself.
+    let is_rolled_back = |report: &Report| report.within && count(report.section.0) + count(report.section.0 - 1) == 0;
     let missing = |report: &&Report| {
-        report.outcome == Outcome::Ok && written.get(&report.section.0).copied().unwrap_or(0) != report.updates
+        report.outcome == Outcome::Ok && count(report.section.0) != report.updates && !is_rolled_back(report)
     };
     let what = "a section was `Ok`, and its updates are not there";
     history.reports.iter().filter(missing).map(|report| Violation::new(Kind::LostUpdate, what).with(report)).collect()

@@ -21,14 +21,15 @@ pub fn killed(history: &History) -> Vec<Violation> {
     let struck =
         |connection: &u64| if history.struck.contains(connection) { "nothing but `KILL QUERY`" } else { "nothing" };
     let killed: HashSet<u64> = history.killed.iter().map(|killed| killed.connection).collect();
-    let from_within = healthy(history).filter(|killed| !killed.at_grant).map(|Killed { connection, last, .. }| {
+    // A `NamedLockPool` kills the session after a panic, because nobody knows what the closure has left in it.
+    let panicked = history.reports.iter().filter(|report| report.in_turn && report.outcome == Outcome::Panicked);
+    let panicked: HashSet<u64> = panicked.filter_map(|report| report.connection).collect();
+    let is_needless = |killed: &&Killed| !killed.at_grant && !panicked.contains(&killed.connection);
+    let from_within = healthy(history).filter(is_needless).map(|Killed { connection, last, .. }| {
         let what = format!("connection {connection} was killed from within, and {} had struck it", struck(connection));
         last.iter().fold(of(*connection, what), Violation::with)
     });
     let given_up: HashSet<u64> = history.given_up.iter().map(|given_up| given_up.connection).collect();
-    // A `NamedLockPool` has its pool close the connection: nobody knows what the closure has left in the session.
-    let panicked = history.reports.iter().filter(|report| report.in_turn && report.outcome == Outcome::Panicked);
-    let panicked: HashSet<u64> = panicked.filter_map(|report| report.connection).collect();
     let accounted_for = [&history.ended, &killed, &given_up, &panicked];
     let is_accounted_for = |id: &u64| accounted_for.iter().any(|known| known.contains(id));
     let is_closed = |gone: &&Gone| !is_accounted_for(&gone.connection);

@@ -149,7 +149,7 @@ impl Planner {
     }
 
     /// Over another lock, over the same one (re-entrant, or to be refused), or over the same and others. Inside a
-    /// transaction each of them is to be refused.
+    /// transaction, only a re-entrant one over locks that are already held runs.
     fn inner_of(&mut self, outer: &Plan) -> Plan {
         let subject = match (self.rng.u32(..4), &outer.subject) {
             (0, _) => self.family(),
