@@ -11,7 +11,9 @@ fn it_asks_first_and_does_nothing_without_a_yes() {
     for answer in ["n\n", "\n", "no yes\n", "\u{4}"] {
         let (mut terminal, mut program) = Terminal::start(&tool(&["break", &name]));
         program.stdout.wait_for(&format!("held by connection {} (root@", elsewhere.id));
-        program.stdout.wait_for("Kill that session? Its program may continue, and not alone. [y/N] ");
+        program
+            .stdout
+            .wait_for("Kill that session? Its program keeps running, and may overlap with the next holder. [y/N] ");
         terminal.type_in(answer);
         program.stdout.wait_for("nothing was done");
         assert_eq!(program.status(), 1);

@@ -68,9 +68,18 @@ fn an_inherited_url_that_overrides_the_server_of_the_file_is_reported() {
     assert_one_sentence(&warned.stderr, &format!("127.0.0.1:{port} from DATABASE_URL, and not /none from"));
     for (line, options) in [
         (&inherited, &*format!("host=127.0.0.1\nport={port}")),
+        (&inherited, &*format!("port={port}")),
         (&inherited, "user=root"),
         (&format!("named-lock holder $FILE x --url {url}"), "socket=/none"),
     ] {
         assert_eq!(with_file(line, &format!("[client]\n{options}")).stderr, "", "{line}: {options}");
+    }
+}
+
+#[test]
+fn an_empty_url_does_not_fall_back_to_the_local_server() {
+    for line in ["DATABASE_URL= named-lock holder $FILE x", "named-lock holder $FILE x --url ''"] {
+        let refused = with_file(line, "[client]\nuser=root");
+        assert_eq!(refused.status, 64, "{line}");
     }
 }

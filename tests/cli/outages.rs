@@ -32,6 +32,17 @@ fn a_run_that_must_not_wait_does_not_wait_for_a_backup() {
 }
 
 #[test]
+fn a_signal_ends_the_wait_for_the_ledger_before_the_command() {
+    let job = Job::new();
+    let _backup = back_up(&job.0, "READ");
+    let mut waiting =
+        Program::start(&mut tool_at(&job.0.url, &["run", &job.0.name, "--once-for", "v1", "-w", "1h", "true"]));
+    wait_until_blocked(&job.0);
+    waiting.signal(Signal::TERM);
+    assert_eq!(waiting.status(), 128 + 15);
+}
+
+#[test]
 fn a_signal_ends_the_wait_for_the_ledger_after_the_command() {
     let job = Job::new();
     let mut running = job.start_running("--once-for v1 --idle-limit 1h");

@@ -110,3 +110,26 @@ fn the_command_inherits_no_connection() {
     let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", fresh("fd"))));
     assert_eq!(listed.stderr, listed.stdout);
 }
+
+#[test]
+fn a_reload_does_not_make_a_later_success_a_stop() {
+    let script = "trap reloaded=yes HUP; echo ready; until [ $reloaded ]; do sleep 0.1; done; sleep 2; (sleep 2; echo service) &";
+    let line = format!("exec $LOCK sh -c '{script}'");
+    assert_bare_and_wrapped(&line, |program| program.signal(Signal::HUP), 0, "ready\nservice\n");
+}
+
+/// A shell runs its trap only after its foreground step has ended.
+#[test]
+fn the_step_of_a_script_that_was_left_running_gets_term_in_time_for_the_cleanup() {
+    let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
+    let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "-c", script]));
+    program.stdout.wait_for("ready");
+    terminate(&program);
+    assert_eq!(program.finish().stdout, "ready\ncleaned up\n");
+}
+
+#[test]
+fn a_background_step_outlives_a_script_that_fails() {
+    let line = "exec $LOCK sh -ec 'echo ready; (sleep 2; echo step) & false; wait'";
+    assert_bare_and_wrapped(line, |_| (), 1, "ready\nstep\n");
+}

@@ -49,9 +49,12 @@ fn agrees(holder: &SessionInfo) -> Result<bool, Failure> {
     let holder = one_line(&holder.to_string());
     let mut terminal = io::stderr();
     let mut answer = String::new();
-    write!(terminal, "held by {holder}\nKill that session? Its program may continue, and not alone. [y/N] ")
-        .and_then(|()| terminal.flush())
-        .and_then(|()| io::stdin().read_line(&mut answer))
-        .map_err(|error| Failure::usage(format!("nobody can be asked: {error}")))?;
+    write!(
+        terminal,
+        "held by {holder}\nKill that session? Its program keeps running, and may overlap with the next holder. [y/N] "
+    )
+    .and_then(|()| terminal.flush())
+    .and_then(|()| io::stdin().read_line(&mut answer))
+    .map_err(|error| Failure::usage(format!("nobody can be asked: {error}")))?;
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }

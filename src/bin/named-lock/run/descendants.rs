@@ -99,7 +99,7 @@ impl Descendants {
     }
 
     /// Returns parents before their children.
-    fn find(&self, known: &[Pid]) -> Vec<Pid> {
+    pub fn find(&self, known: &[Pid]) -> Vec<Pid> {
         let mut roots = vec![getpid()];
         roots.extend(known.iter().chain(self.remembered.iter().filter(|pid| !known.contains(pid))));
         self.with_descendants(roots, &processes()).split_off(1)

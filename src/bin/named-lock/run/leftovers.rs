@@ -1,6 +1,7 @@
 //! Ends the processes that a stopped or crashed command has left running.
 //!
-//! Each orphan is treated as the command was: it alone gets the signal, and its children get theirs only if they outlive it.
+//! Each orphan is treated as the command was: it alone gets the signal, so that it can let its children finish. They get theirs if they
+//! outlive it, or after half of the grace, because a shell runs its trap only after its current step.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -15,28 +16,38 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 pub struct Leftovers {
     grace: Duration,
-    /// When each orphan gets TERM, or `None` if it has got it.
+    /// When each process gets TERM, or `None` if it has got it.
     term_at: HashMap<Pid, Option<Instant>>,
     first_term: Option<Instant>,
+    /// The processes that ran before the first TERM, and so are no cleanup.
+    steps: Vec<Pid>,
 }
 
 impl Leftovers {
     pub fn new(grace: Duration) -> Self {
-        Self { grace, term_at: HashMap::new(), first_term: None }
+        Self { grace, term_at: HashMap::new(), first_term: None, steps: Vec::new() }
     }
 
     /// Sends the signals that are due, and returns whether only daemons remain. Until `may_signal`, it only looks.
     pub fn end(&mut self, descendants: &Descendants, may_signal: bool) -> bool {
-        let (daemons, work) = descendants.daemons_and_other_orphans();
+        let (daemons, mut work) = descendants.daemons_and_other_orphans();
         if work.is_empty() {
             for pid in &daemons {
                 complain_aside(format!("process {pid} is a daemon, and continues without the lock"));
             }
             return !daemons.is_empty();
         }
-        if self.first_term.is_some_and(|at| at.elapsed() >= self.grace) {
-            Descendants::except(daemons).signal(&work, Signal::KILL);
-            return false;
+        let mut all = Descendants::except(daemons);
+        match self.first_term.map(|at| at.elapsed()) {
+            None => self.steps = all.find(&work),
+            Some(time) if time >= self.grace => {
+                all.signal(&work, Signal::KILL);
+                return false;
+            }
+            Some(time) if time >= self.grace / 2 => {
+                work.extend(all.find(&work).into_iter().filter(|pid| self.steps.contains(pid)))
+            }
+            Some(_) => {}
         }
         let now = Instant::now();
         for pid in work {

@@ -23,6 +23,9 @@ const POLL: Duration = Duration::from_millis(250);
 /// How long the launcher may take to report a signal that has reached the command directly.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
+/// A command that outlives a SIGHUP by this time, and then succeeds, has taken it for a reload.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
+
 /// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be gone.
 pub async fn supervise(
     options: &Run,
@@ -63,6 +66,8 @@ struct Work<'a> {
     leftovers: Leftovers,
     /// The last signal that asked the command to stop.
     signalled: Option<Signal>,
+    /// When the last SIGHUP came, unless another signal has asked the command to stop.
+    hangup_at: Option<Instant>,
     /// Whether all descendants were signalled, after a loss or a timeout.
     is_aborted: bool,
     was_interrupted: bool,
@@ -82,6 +87,7 @@ impl<'a> Work<'a> {
             is_aborted: false,
             ended: None,
             signalled: None,
+            hangup_at: None,
             was_interrupted: false,
             has_timed_out: false,
             time_out_at: options.max_time.and_then(|limit| Instant::now().checked_add(limit)),
@@ -108,8 +114,10 @@ impl<'a> Work<'a> {
 
     /// An interactive command may handle Ctrl-C and succeed later.
     fn is_normal(&self, status: WaitStatus) -> bool {
+        let was_reloaded = status.exit_status() == Some(0)
+            && self.hangup_at.zip(self.ended).is_some_and(|(hangup, (_, end))| end >= hangup + RELOAD_TIME);
         !self.is_aborted
-            && self.signalled.is_none()
+            && (self.signalled.is_none() || was_reloaded)
             && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
     }
 
@@ -142,6 +150,10 @@ impl<'a> Work<'a> {
     }
 
     fn on_signal(&mut self, event: Event) {
+        if let Event::Terminate(signal) = event {
+            let may_reload = signal == Signal::HUP && (self.signalled.is_none() || self.hangup_at.is_some());
+            self.hangup_at = may_reload.then(Instant::now);
+        }
         match event {
             // When a signal is repeated, the command may have started a daemon in response to the first.
             Event::Terminate(signal) if self.signalled != Some(signal) => {

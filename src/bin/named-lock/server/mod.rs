@@ -65,11 +65,14 @@ impl Server {
     pub fn address(&self) -> Result<Address, Failure> {
         let url = match &self.env_file {
             Some(path) => Some(env_file::database_url(path)?),
-            None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()).filter(|url| !url.is_empty()),
+            None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()),
         };
         let defaults = self.credentials.defaults()?;
-        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of any client.
-        if url.is_none() && self.credentials.defaults_file.is_none() {
+        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of any client,
+        // but an empty URL is more likely a variable that was not filled in.
+        let has_fallback = defaults.names_server() || (url.is_none() && self.credentials.defaults_file.is_some());
+        let url = url.filter(|url| !url.is_empty() || self.env_file.is_some());
+        if url.is_none() && !has_fallback {
             return Err(Failure::usage(NO_SERVER));
         }
         // Whether there is a password may decide between TCP and a socket.
@@ -80,7 +83,7 @@ impl Server {
         if is_inherited
             && defaults.names_server()
             && let Ok(Address { shown, .. }) = Address::new(None, &defaults)
-            && shown != address.shown
+            && is_overridden(&shown, &address.shown, &defaults)
         {
             complain(format!(
                 "warning: using the server {} from DATABASE_URL, and not {shown} from the option file; unset the variable, or give --url",
@@ -88,6 +91,14 @@ impl Server {
             ));
         }
         Ok(address.with_any_password(password))
+    }
+}
+
+/// Compares two shown addresses. A file that has only a port says nothing about the host.
+fn is_overridden(of_file: &str, used: &str, file: &ClientOptions) -> bool {
+    match of_file.strip_prefix("localhost") {
+        Some(port) if file.get("host").is_none() => !used.ends_with(port),
+        _ => of_file.replace("localhost:", "127.0.0.1:") != used.replace("localhost:", "127.0.0.1:"),
     }
 }
 
