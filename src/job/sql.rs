@@ -285,9 +285,10 @@ pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>
             sql("failures = failures + 1, error = IF(?, ?, CAST(error AS BINARY))", [is_own(), bytes(error)])
         }
     };
+    // Without the cast, MySQL 8.0 garbles the time in a session with a character set such as `ucs2`.
     sql(
-        "UPDATE named_lock_ledger SET ?, ended_at = IF(?, UTC_TIMESTAMP(6), ended_at), key_lock = IF(?, NULL, key_lock) \
-         WHERE job = ? AND job_key = x''",
+        "UPDATE named_lock_ledger SET ?, ended_at = CAST(IF(?, UTC_TIMESTAMP(6), ended_at) AS DATETIME(6)), \
+         key_lock = IF(?, NULL, key_lock) WHERE job = ? AND job_key = x''",
         [result, is_own(), is_own(), bytes(job)],
     )
 }
