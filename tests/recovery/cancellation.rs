@@ -18,7 +18,7 @@ use testkit::{
 };
 use tokio::{
     task::JoinSet,
-    time::{MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
 use crate::fixture::*;
@@ -131,28 +131,34 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     assert_eq!(Some(second.await.unwrap().get() as i64), waiting);
 }
 
-/// For six seconds, sends `rate` requests a second for different busy locks, which give up after 300 ms, and as many for free locks.
-/// Returns how many of the latter have failed, and the largest number of waiting sessions.
-async fn mixed_traffic<P: ConnectionPool<Db>>(pool: P, database: &Database, rate: u32) -> (usize, u32) {
+/// For six seconds, sends up to `rate` requests a second for different busy locks, which give up after 300 ms, and as many for free locks, which
+/// must be served. Returns the largest numbers of slots in use and of waiting sessions, which do not depend on the speed of the machine.
+async fn mixed_traffic<P: ConnectionPool<Db>>(
+    pool: P,
+    in_use: impl Fn(&P) -> usize,
+    database: &Database,
+    rate: u32,
+) -> (usize, u32) {
     let (locks, mut observer, mut most) = (NamedLockPool::new(pool), connect(), 0);
     let request = |name: String, patience| {
         let locks = locks.clone();
         async move { timeout(patience, locks.with_named_lock(name, PATIENCE, async |_| Outcome::Ok(()))).await }
     };
-    let (mut cancelled, mut free, mut ticks) = (JoinSet::new(), JoinSet::new(), interval(SECOND / rate));
+    let (mut cancelled, mut slots, mut ticks) = (JoinSet::new(), 0, interval(SECOND / rate));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for _ in 0..6 * rate {
+    let start = Instant::now();
+    while start.elapsed() < 6 * SECOND {
         ticks.tick().await;
         let busy = fresh("busy");
         get_lock(&mut observer, &busy, 0);
         cancelled.spawn(request(busy, SECOND * 3 / 10));
-        free.spawn(request(fresh("free"), SECOND));
+        request(fresh("free"), SOON).await.unwrap().unwrap();
+        slots = slots.max(in_use(locks.pool()));
         most = most.max(sessions(&mut observer, database, WAITING) as u32);
     }
     assert!(cancelled.join_all().await.iter().all(Result::is_err));
-    let failed = free.join_all().await.iter().filter(|outcome| !matches!(outcome, Ok(Ok(())))).count();
     until(stated(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
-    (failed, most)
+    (slots, most)
 }
 
 fn manager(database: &Database, cache: CacheSize) -> AsyncDieselConnectionManager<AsyncDbConnection> {
@@ -171,14 +177,20 @@ async fn mixed_traffic_on_both_pools(cache: CacheSize, rate: u32) -> [(usize, u3
     let database = database();
     let bb8 = bb8::Pool::builder().build_unchecked(manager(&database, cache));
     let deadpool = deadpool::Pool::builder(manager(&database, cache)).max_size(POOL_SIZE as usize).build().unwrap();
-    [mixed_traffic(bb8, &database, rate).await, mixed_traffic(deadpool, &database, rate).await]
+    let of_bb8 = |state: ::bb8::State| (state.connections - state.idle_connections) as usize;
+    let of_deadpool = |status: ::deadpool::Status| status.size - status.available;
+    [
+        mixed_traffic(bb8, |pool| of_bb8(pool.state()), &database, rate).await,
+        mixed_traffic(deadpool, |pool| of_deadpool(pool.status()), &database, rate).await,
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_free_locks_are_served_while_waits_for_others_are_cancelled() {
     for cache in [CacheSize::Unbounded, CacheSize::Disabled] {
-        for (failed, most) in mixed_traffic_on_both_pools(cache, 10).await {
-            assert!(failed == 0 && most <= POOL_SIZE + CLOSING, "{cache:?}: {failed} failed, {most} sessions waited");
+        for (slots, most) in mixed_traffic_on_both_pools(cache, 10).await {
+            // About three requests wait at a time, and a cancelled one keeps no slot.
+            assert!(slots < 8 && most <= POOL_SIZE + CLOSING, "{cache:?}: {slots} slots, {most} sessions waited");
         }
     }
 }
@@ -190,6 +202,18 @@ async fn a_flood_of_cancelled_requests_for_different_locks_does_not_fill_the_ser
         for (_, most) in mixed_traffic_on_both_pools(cache, 60).await {
             assert!(most <= limit, "{cache:?}: {most} sessions waited");
         }
+    }
+}
+
+/// Each request is cancelled before the next one comes, so none finds another in the queue.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_series_of_cancelled_requests_for_one_lock_leaves_the_pool_to_others() {
+    let (pool, busy) = (bb8_of(server().tcp_url(), POOL_SIZE), fresh("busy"));
+    let (locks, _elsewhere) = (NamedLockPool::new(pool.clone()), hold_elsewhere(&busy));
+    for _ in 0..200 {
+        timeout(SECOND / 100, locks.with_named_lock(&busy, PATIENCE, async |_| Outcome::Ok(()))).await.unwrap_err();
+        let state = pool.state();
+        assert!(state.connections - state.idle_connections < POOL_SIZE, "{state:?}");
     }
 }
 

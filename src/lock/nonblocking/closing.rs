@@ -1,7 +1,7 @@
 //! Bounds the sessions that the cancelled waits of a pool leave on the server.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -18,10 +18,19 @@ pub(crate) struct ClosingSessions(Mutex<Vec<Instant>>);
 impl ClosingSessions {
     /// Counts one more session. Returns `false` if there are too many, so that this one has to keep its slot.
     pub(super) fn try_add(&self) -> bool {
-        let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        closed.retain(|time| time.elapsed() < LINGER);
+        let mut closed = self.recent();
         let has_room = closed.len() < MAX_CLOSING;
         closed.extend(has_room.then(Instant::now));
         has_room
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.recent().len() >= MAX_CLOSING
+    }
+
+    fn recent(&self) -> MutexGuard<'_, Vec<Instant>> {
+        let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        closed.retain(|time| time.elapsed() < LINGER);
+        closed
     }
 }

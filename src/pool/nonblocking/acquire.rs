@@ -6,7 +6,10 @@
 use std::{mem, pin::Pin, sync::Arc, time::Duration};
 
 use scopeguard::ScopeGuard;
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    time::{Instant, timeout},
+};
 
 use super::{
     Shared,
@@ -29,8 +32,9 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// A wait for several locks or permits could block a caller who needs only some of them.
-const LIMIT_FOR_SEVERAL: Duration = Duration::from_millis(500);
+/// How long a wait continues without a caller. One for several locks or permits never continues longer, since it could block a caller who
+/// needs only some of them.
+const SHORT_LIMIT: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
 
@@ -52,7 +56,7 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
         let name = &lock.names()[0];
         if turns.0.is_some()
-            && shared.queue.waiting(name) > 0
+            && shared.wants_wait(name)
             && let Ok(runtime) = Handle::try_current()
         {
             let wait = finish(shared.clone(), lock.clone(), mem::take(turns), hands_off, pending);
@@ -69,9 +73,16 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
     /// Call it after a caller has left the queue without its turn.
     pub(super) fn end_unwanted_wait(&self, name: &LockName) {
-        if self.queue.waiting(name) == 0 {
+        if !self.wants_wait(name) {
             self.inherited.end(name);
         }
+    }
+
+    /// If closing would block a slot of the pool, the wait is also kept for a caller who has yet to come. That needs a runtime that
+    /// never idles, or the session could take the lock and keep it.
+    fn wants_wait(&self, name: &LockName) -> bool {
+        let never_idles = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(never_idles)
     }
 }
 
@@ -84,10 +95,14 @@ async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
 ) {
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
     // Even a wait for one lock has a limit, because its connection may be dead.
-    let held_lock = match timeout(if is_single { ANSWER_LIMIT } else { LIMIT_FOR_SEVERAL }, &mut pending).await {
-        Ok(Ok(held_lock)) => held_lock,
-        Ok(Err(failure)) => return drop(failure.into_parts()),
-        Err(_) => return,
+    let deadline = Instant::now() + ANSWER_LIMIT;
+    let held_lock = loop {
+        match timeout(SHORT_LIMIT, &mut pending).await {
+            Ok(Ok(held_lock)) => break held_lock,
+            Ok(Err(failure)) => return drop(failure.into_parts()),
+            Err(_) if is_single && shared.queue.waiting(&lock.names()[0]) > 0 && Instant::now() < deadline => {}
+            Err(_) => return,
+        }
     };
     let kill_on_drop = KillOnDrop::new(&shared, held_lock.session(), held_lock.locks());
     PooledLock { held_lock, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;
