@@ -31,7 +31,7 @@ build() {
     [ ${#built[@]} -gt 0 ] || fail "cargo has built no test program"
 }
 
-# $1: a server; $2: arguments for the test programs; then suites.
+# $1: a server; $2: arguments for the test programs; then suites, of which empty names are left out.
 plan() {
     local server=$1 options=$2 title="the given server" suite
     if [ "$server" != given ]; then
@@ -39,7 +39,7 @@ plan() {
         # Its first line begins with the product and the version.
         title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}
     fi
-    for suite in "${@:3}"; do planned+=("$server|$title|$suite|$options"); done
+    for suite in "${@:3}"; do [ -z "$suite" ] || planned+=("$server|$title|$suite|$options"); done
 }
 
 plan_on_release() {
