@@ -51,7 +51,7 @@ pub enum MigrationError {
     /// whose state is unknown. Use a new connection.
     #[error(
         "migration {name} failed to {step} (version {version}; done before it: {}), and a part of it may be in place: \
-         {}; the cause: {source}",
+         {} on a new connection; the cause: {source}",
         listed(.done),
         advice(.version, .source.as_ref())
     )]

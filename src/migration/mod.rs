@@ -148,8 +148,9 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         cache,
-        status::{AnyConnection, NamedLockConnection},
+        status::{self, AnyConnection, NamedLockConnection},
     },
+    error::NamedLockError,
     lock::NamedLock,
     name::{LockName, folded},
     statement::backend::NamedLockBackend,
@@ -350,11 +351,19 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not answer.
+/// On a connection whose session this crate has killed, as after a failed migration, it returns [`NamedLockError::Broken`].
 pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
-    let database = ready(current_database::<Blocking, C>(conn));
-    let database = database.map_err(|failed| MigrationError::unplanned(failed.error))?;
+    const PREFIX: &str = "diesel-migrations";
+    let database = match ready(current_database::<Blocking, C>(conn)) {
+        Ok(database) => database,
+        // The driver's error alone would read like an outage of the server.
+        Err(failed) if status::depth(conn).is_err() => {
+            return Err(NamedLockError::Broken { name: LockName::from_static(PREFIX), source: failed.error }.into());
+        }
+        Err(failed) => return Err(MigrationError::unplanned(failed.error)),
+    };
     let database = folded(&database.ok_or(MigrationError::NoDatabase)?);
     cache::clear_on_any_driver(conn);
-    let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{database}")))?;
+    let lock = NamedLock::new(LockName::hashed(&format!("{PREFIX}:{database}")))?;
     Ok(lock.idle_limit(IDLE_LIMIT))
 }

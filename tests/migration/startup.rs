@@ -73,8 +73,9 @@ fn no_migration_follows_a_failed_one_on_its_connection() {
     conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    assert!(failed.unwrap_err().to_string().contains("try again on a new connection"));
     let refused = conn.run_pending_migrations_locked(MIGRATIONS, SOON);
-    assert!(matches!(refused, Err(MigrationError::Unplanned { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
 }
 
 #[test]
