@@ -51,6 +51,16 @@ fn the_cleanup_of_a_trap_finishes() {
 }
 
 #[test]
+fn a_trap_waits_for_a_foreground_step_but_can_stop_a_background_one() {
+    for (script, stdout) in [
+        (r#"trap "exit 3" TERM; (echo ready; sleep 2; echo step); :"#, "ready\nstep\n"),
+        (r#"trap "kill \$!; wait; exit 3" TERM; (echo ready; exec sleep 240) & wait"#, "ready\n"),
+    ] {
+        assert_bare_and_wrapped(&format!("exec $LOCK sh -c '{script}'"), terminate, 3, stdout);
+    }
+}
+
+#[test]
 fn a_worker_whose_shell_has_died_gets_the_signal_alone() {
     let name = fresh("orphan");
     let mut program = Program::start(&mut tool(&["run", &name, "--grace", "1h", "-c", "./worker; :"]));
@@ -69,6 +79,7 @@ fn what_is_left_running_is_killed_after_the_grace() {
     terminate(&program);
     let ended = program.finish();
     assert_eq!((ended.status, &*ended.stdout), (128 + 15, "ready\n"));
+    assert_eq!(ended.stderr.matches("sent SIGKILL").count(), 1, "{ended:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Each orphan is treated as the command was: it alone gets the signal, so that it can let its children finish. They get theirs if they
 //! outlive it, or after half of the grace, because a shell runs its trap only after its current step.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, mem, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
@@ -21,11 +21,12 @@ pub struct Leftovers {
     first_term: Option<Instant>,
     /// The processes that ran before the first TERM, and so are no cleanup.
     steps: Vec<Pid>,
+    has_killed: bool,
 }
 
 impl Leftovers {
     pub fn new(grace: Duration) -> Self {
-        Self { grace, term_at: HashMap::new(), first_term: None, steps: Vec::new() }
+        Self { grace, term_at: HashMap::new(), first_term: None, steps: Vec::new(), has_killed: false }
     }
 
     /// Sends the signals that are due, and returns whether only daemons remain. Until `may_signal`, it only looks.
@@ -42,6 +43,9 @@ impl Leftovers {
             None => self.steps = all.find(&work),
             Some(time) if time >= self.grace => {
                 all.signal(&work, Signal::KILL);
+                if !mem::replace(&mut self.has_killed, true) {
+                    complain_aside("sent SIGKILL to what was still running after --grace".into());
+                }
                 return false;
             }
             Some(time) if time >= self.grace / 2 => {
