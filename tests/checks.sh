@@ -85,7 +85,7 @@ check_package() {
     else
         untested "Rust $rust: rustup can't install it"
     fi
-    step "the program with the oldest dependencies" program_with_oldest_dependencies
+    step "the package with the oldest dependencies" package_with_oldest_dependencies
     check_dependencies
     check_compatibility
     rm -rf "$package"
@@ -99,11 +99,12 @@ unpack_package() {
 # The library and the program only: the tests' dependencies need a newer Rust.
 package_with_oldest_rust() { RUSTUP_TOOLCHAIN=$rust check_unpacked oldest-rust; }
 
-# What the program adds to the library, in the lowest versions that Cargo.toml allows. The option is one of the nightly Cargo's; nothing
-# is compiled that way. The floors of the library, and so of mysql_async, are in tests/floors.sh.
-program_with_oldest_dependencies() {
-    sed -nE '/^cli = \[/,/\]/ s/.*"dep:(.*)",/\1/p' Cargo.toml | grep -vx mysql_async |
-        (cd "$package" && RUSTC_BOOTSTRAP=1 xargs cargo update -Z direct-minimal-versions) && check_unpacked oldest-dependencies
+# Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing is
+# compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and futures-core are
+# raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0.
+package_with_oldest_dependencies() {
+    sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
+    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies
 }
 
 check_unpacked() { (cd "$package" && cargo check --locked --lib --bins --all-features --target-dir "$target/$1"); }
