@@ -1,6 +1,6 @@
 //! The crate's own migrations, with few privileges and on restrictive servers.
 
-use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::Text};
+use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
@@ -10,23 +10,23 @@ use testkit::{backend::DbConnection, formats::*, world::*};
 
 use crate::stage::*;
 
-#[derive(QueryableByName)]
-struct Table {
-    #[diesel(sql_type = Text, column_name = "Create Table")]
-    definition: String,
-}
-
-/// Returns the columns and constraints of both tables, without comments and table options.
-fn definitions(conn: &mut DbConnection) -> [String; 2] {
-    ["fences", "ledger"].map(|table| {
-        let table: Table = sql_query(format!("SHOW CREATE TABLE named_lock_{table}")).get_result(conn).unwrap();
-        table
-            .definition
-            .lines()
-            .filter(|line| line.starts_with(' '))
-            .filter_map(|line| line.split(" COMMENT").next())
-            .collect()
-    })
+/// Returns the columns and constraints of both tables. Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from MySQL.
+fn definitions(conn: &mut DbConnection) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (view, columns) in [
+        (
+            "COLUMNS",
+            "ORDINAL_POSITION, COLUMN_NAME, COLUMN_TYPE, IS_NULLABLE, COLUMN_DEFAULT, COLLATION_NAME, COLUMN_KEY",
+        ),
+        ("TABLE_CONSTRAINTS", "CONSTRAINT_NAME, CONSTRAINT_TYPE"),
+    ] {
+        let query = format!(
+            "SELECT CONCAT_WS(' ', TABLE_NAME, {columns}) FROM information_schema.{view}
+             WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME LIKE 'named_lock_%' ORDER BY 1"
+        );
+        lines.extend(sql::<Text>(&query).load::<String>(conn).unwrap());
+    }
+    lines
 }
 
 #[track_caller]
