@@ -19,6 +19,12 @@ impl ConnectionId {
         Self(id)
     }
 
+    /// Reads a result of `CONNECTION_ID()` or `IS_USED_LOCK`. MariaDB sends an unsigned 32-bit number, which Diesel before 2.3.13 takes
+    /// for a signed one. So an id from 2³¹ on arrives with all its upper bits set.
+    pub(crate) fn from_column(id: u64) -> Self {
+        Self(if id >> 32 == u64::from(u32::MAX) { id & u64::from(u32::MAX) } else { id })
+    }
+
     /// Returns the number.
     #[must_use]
     pub fn get(self) -> u64 {

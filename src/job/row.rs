@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use diesel::{
     Queryable,
-    sql_types::{BigInt, Binary, Bool, Datetime, Integer, Nullable, Unsigned},
+    sql_types::{BigInt, Binary, Bool, Integer, Nullable, Unsigned},
 };
 
 use super::{
@@ -14,9 +14,9 @@ use super::{
     marks::Marks,
     outcome::{JobState, JobStatus},
     period::{PERIOD_KEY, Periods},
-    server_time::ServerTime,
+    server_time::{Micros, ServerTime},
 };
-use crate::name::LockName;
+use crate::{name::LockName, session::ConnectionId};
 
 type Count = Unsigned<BigInt>;
 
@@ -24,15 +24,15 @@ pub(super) type RowSqlType = (
     Binary,
     Binary,
     Count,
-    Datetime,
-    Datetime,
-    Nullable<Datetime>,
+    Micros,
+    Micros,
+    Nullable<Micros>,
     Nullable<Binary>,
     Binary,
     Unsigned<Integer>,
     Count,
-    (Nullable<Count>, Nullable<Count>, Nullable<Datetime>, Nullable<Count>, Nullable<Binary>, Nullable<Count>),
-    (Datetime, Count, Bool, Bool, Bool),
+    (Nullable<Count>, Nullable<Count>, Nullable<Micros>, Nullable<Count>, Nullable<Binary>, Nullable<Count>),
+    (Micros, Count, Bool, Bool, Bool),
     Nullable<Count>,
 );
 
@@ -109,7 +109,7 @@ impl Row {
 
     /// Whether the session that read it has written it.
     pub(super) fn is_own(&self) -> bool {
-        self.connection_id == self.reader.connection_id
+        ConnectionId::from_column(self.reader.connection_id) == self.connection_id
     }
 
     pub(super) fn has_ended(&self) -> bool {

@@ -14,7 +14,7 @@ use std::{
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
-    sql_types::{BigInt, Binary, Bool, Datetime, Nullable, Unsigned},
+    sql_types::{BigInt, Binary, Bool, Nullable, Unsigned},
 };
 
 use super::{
@@ -22,6 +22,7 @@ use super::{
     marks::{self, Marks},
     period::PERIOD_KEY,
     row::{Row, RowSqlType},
+    server_time::Micros,
 };
 use crate::{
     name::LockName,
@@ -29,6 +30,7 @@ use crate::{
 };
 
 const NOW: &str = "UTC_TIMESTAMP(6)";
+const EPOCH: &str = "CAST('1970-01-01' AS DATETIME(6))";
 const ALL_IN_ORDER: &str = "ORDER BY job, job_key LIMIT 18446744073709551615";
 
 /// A statement that returns rows of the SQL type `ST`, or a part of a statement.
@@ -68,7 +70,11 @@ fn number(value: u64) -> Fragment {
 
 fn time(value: SystemTime) -> Fragment {
     let micros = value.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
-    sql("(CAST('1970-01-01' AS DATETIME(6)) + INTERVAL ? MICROSECOND)", [number(micros)])
+    sql("(? + INTERVAL ? MICROSECOND)", [raw(EPOCH), number(micros)])
+}
+
+fn micros(time: &'static str) -> Fragment {
+    sql("TIMESTAMPDIFF(MICROSECOND, ?, ?)", [raw(EPOCH), raw(time)])
 }
 
 fn list(items: impl IntoIterator<Item = Fragment>) -> Fragment {
@@ -145,8 +151,8 @@ pub(super) struct Values {
 }
 
 /// Each `SELECT` has a `LIMIT`, which overrides the session's `sql_select_limit`.
-pub(super) fn now() -> Fragment<Datetime> {
-    sql("SELECT ? LIMIT 1", [raw(NOW)]).returning()
+pub(super) fn now() -> Fragment<Micros> {
+    sql("SELECT ? LIMIT 1", [micros(NOW)]).returning()
 }
 
 pub(super) fn database() -> Fragment<Nullable<Binary>> {
@@ -206,13 +212,14 @@ pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
 fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
     // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the name
     // `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
-    let select = "SELECT job, job_key, runs, started_at, counts_from, ended_at, CAST(error AS BINARY), CAST(host AS BINARY), \
-         process_id, connection_id, tracked_run, attempt, succeeded_at, failures, key_lock, waived_run, \
-         UTC_TIMESTAMP(6), CONNECTION_ID(), @@autocommit <> 0, \
+    let select = "SELECT job, job_key, runs, ?, CAST(error AS BINARY), CAST(host AS BINARY), \
+         process_id, connection_id, tracked_run, attempt, ?, failures, key_lock, waived_run, \
+         ?, CONNECTION_ID(), @@autocommit <> 0, \
          /*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED', ?, ? \
          FROM named_lock_ledger NATURAL LEFT JOIN (SELECT NULL AS tracked_run, NULL AS attempt, NULL AS succeeded_at, \
          NULL AS failures, NULL AS key_lock, NULL AS waived_run) AS missing ?";
-    sql(select, [is_lock_free, old_key_runs, rest]).returning()
+    let times = list(["started_at", "counts_from", "ended_at"].map(micros));
+    sql(select, [times, micros("succeeded_at"), micros(NOW), is_lock_free, old_key_runs, rest]).returning()
 }
 
 pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {

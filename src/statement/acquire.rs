@@ -31,9 +31,9 @@ pub(crate) enum Answer {
 fn read(answer: Option<i32>, session: Option<u64>) -> Answer {
     match (answer, session) {
         (Some(0), _) => Answer::Busy,
-        (Some(1), Some(session)) => Answer::Granted(session.into()),
+        (Some(1), Some(session)) => Answer::Granted(ConnectionId::from_column(session)),
         (Some(1), None) => Answer::GrantedUnderPseudoId,
-        (Some(2), Some(session)) => Answer::HeldBefore(session.into()),
+        (Some(2), Some(session)) => Answer::HeldBefore(ConnectionId::from_column(session)),
         _ => Answer::Unclear,
     }
 }

@@ -59,7 +59,7 @@ impl Statement for WhoHolds<'_> {
     type Answer = Holding;
 
     fn read(&self, (asker, holder, state): Self::Row) -> Holding {
-        let (asker, holder) = (asker.into(), holder.map(ConnectionId::from));
+        let (asker, holder) = (ConnectionId::from_column(asker), holder.map(ConnectionId::from_column));
         Holding { asker, holder, in_transaction: (state != 0).then_some(state == 2) }
     }
 }
@@ -162,7 +162,7 @@ impl Statement for WhoAmI {
     type Answer = Option<ConnectionId>;
 
     fn read(&self, (_, session, released): Self::Row) -> Option<ConnectionId> {
-        session.filter(|_| released == Some(1)).map(ConnectionId::from)
+        session.filter(|_| released == Some(1)).map(ConnectionId::from_column)
     }
 }
 

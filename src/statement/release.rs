@@ -56,7 +56,7 @@ impl Statement for ReleaseLock<'_> {
     fn read(&self, (answer, holder): Self::Row) -> Answer {
         match answer {
             Some(2) => Answer::OtherSession,
-            Some(1) if holder == Some(self.seen_as.get()) => Answer::HeldAgain,
+            Some(1) if holder.map(ConnectionId::from_column) == Some(self.seen_as) => Answer::HeldAgain,
             Some(1) => Answer::Released,
             _ => Answer::NotHeld,
         }

@@ -168,7 +168,7 @@ impl Statement for ReadTimeouts {
     type Answer = Timeouts;
 
     fn read(&self, (session, wait, read, write): Self::Row) -> Timeouts {
-        Timeouts { session, wait, read, write }
+        Timeouts { session: ConnectionId::from_column(session).get(), wait, read, write }
     }
 }
 
@@ -221,7 +221,7 @@ impl Statement for ReleaseAllLocks {
 
     fn read(&self, (session, locks, state): Self::Row) -> Leftovers {
         let in_transaction = (state != 0).then_some(state == 2);
-        Leftovers { session: session.into(), locks, in_transaction }
+        Leftovers { session: ConnectionId::from_column(session), locks, in_transaction }
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
     backend::NamedLockBackend,
     cached, push_name, release,
 };
-use crate::name::LockName;
+use crate::{name::LockName, session::ConnectionId};
 
 /// How many locks one statement acquires or releases, at most.
 pub(crate) const MAX_BATCH: usize = 10;
@@ -71,7 +71,9 @@ impl Statement for GetLocks<'_> {
         use acquire::Answer::{Busy, Granted, GrantedUnderPseudoId, Unclear};
         match (count.and_then(|count| usize::try_from(count).ok()), session) {
             (Some(0), _) => (0, Busy),
-            (Some(count), Some(session)) if count <= self.names.len() => (count, Granted(session.into())),
+            (Some(count), Some(session)) if count <= self.names.len() => {
+                (count, Granted(ConnectionId::from_column(session)))
+            }
             (Some(1), None) => (1, GrantedUnderPseudoId),
             _ => (self.names.len(), Unclear),
         }

@@ -151,7 +151,7 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
 
     fn read(&self, (answer, session, beyond): Self::Row) -> Entered {
         let answer = read(answer, |attempt| (attempt < SIZE).then(|| self.slot(attempt)));
-        Entered { answer, session: session.into(), beyond: beyond.map(ConnectionId::from) }
+        Entered { answer, session: ConnectionId::from_column(session), beyond: beyond.map(ConnectionId::from_column) }
     }
 }
 
@@ -198,7 +198,7 @@ impl Statement for TakeSlot<'_> {
     }
 
     fn read(&self, (answer, session): Self::Row) -> Self::Answer {
-        (read(answer, |attempt| self.others.get(attempt).copied()), session.into())
+        (read(answer, |attempt| self.others.get(attempt).copied()), ConnectionId::from_column(session))
     }
 }
 
@@ -307,7 +307,7 @@ impl Statement for CountHeld<'_> {
     type Answer = (usize, ConnectionId);
 
     fn read(&self, (count, session): Self::Row) -> Self::Answer {
-        (usize::try_from(count).unwrap_or_default(), session.into())
+        (usize::try_from(count).unwrap_or_default(), ConnectionId::from_column(session))
     }
 }
 
