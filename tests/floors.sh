@@ -9,24 +9,28 @@ test_floors() {
     cp -R tests/compat/floors/{async,shop} "$floors" && ln -s "$PWD" "$floors/clone"
 
     step "the crate is added without changing a locked package" add_to_shop
-    test_in shop "" behaviour job migration
+    test_in shop "" behaviour fence job migration operator
+    step "the suites have run on the application's packages" keeps_locked_packages
     step "floors: lints" cargo clippy --manifest-path "$floors/shop/Cargo.toml" --target-dir "$floors" -- -D warnings
     step "an existing application on SQLite" sells_down_to 41 1 :memory:
     for server in "${servers[@]}"; do step "three instances of an existing application on $server" run_shop_on "$server"; done
 
     cargo add --quiet --manifest-path "$floors/async/Cargo.toml" diesel-named-lock --git "file://$PWD" --features bb8,deadpool,migrations
-    test_in async async nonblocking job migration
+    test_in async async,testkit/async nonblocking job migration
     step "the compiler's hints" check_hints
 }
 
 add_to_shop() (
     commands=$(block README.md 'cargo add' && block docs/migrations.md 'cargo add')
     export REPO=file://$PWD
-    cd "$floors/shop" && before=$(locked_packages) && bash -ec "$commands" && cargo fetch &&
-        diff <(echo "$before") <(locked_packages | grep -v '^diesel-named-lock ')
+    (cd "$floors/shop" && bash -ec "$commands" && cargo fetch) &&
+        diff <(locked_packages tests/compat/floors/shop) <(locked_packages "$floors/shop" | grep -v '^diesel-named-lock ')
 )
 
-locked_packages() { awk -F '"' '/^name = / { name = $2 } /^version = "/ { print name, $2 }' Cargo.lock; }
+# Prints those that were replaced.
+keeps_locked_packages() { ! locked_packages tests/compat/floors/shop | grep -vxFf <(locked_packages "$floors/shop"); }
+
+locked_packages() { awk -F '"' '/^name = / { name = $2 } /^version = "/ { print name, $2 }' "$1/Cargo.lock"; }
 
 # $1: an application; $2: its features; then suites.
 test_in() {
