@@ -41,7 +41,9 @@ fn a_promotion_frees_no_lock_and_a_section_on_a_demoted_primary_that_lives_on_en
     // Through the application's own function, a candidate connects to wherever it leads at that moment.
     let election = |server: &Server| {
         let url = server.url().to_owned();
-        LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap()
+        // A leader notices the demotion at its next ping, which must not come during the test.
+        let idle_limit = std::time::Duration::from_secs(3600);
+        LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap().idle_limit(idle_limit)
     };
     let leader = election(&primary).campaign(SOON).unwrap();
     let name = fresh("demoted");
