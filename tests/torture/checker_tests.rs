@@ -114,6 +114,8 @@ pub fn trials() -> Vec<Trial> {
         trial("a_healthy_session_killed", killed(false), &[Kind::HealthyKilled]),
         trial("a_session_killed_by_the_tormentor_too", ended(killed(false)), &[]),
         trial("a_session_killed_for_a_doubtful_grant", killed(true), &[]),
+        trial("a_session_killed_after_a_reported_section", killed_after_section(&[FIRST]), &[Kind::HealthyKilled]),
+        trial("a_session_killed_by_a_process_that_died_before_its_report", killed_after_section(&[]), &[]),
         trial("a_healthy_session_gone", gone(), &[Kind::HealthyKilled]),
         trial("a_session_gone_that_the_tormentor_killed", ended(gone()), &[]),
     ]
@@ -149,6 +151,10 @@ fn told(report: Report) -> History {
 fn killed(at_grant: bool) -> History {
     let killed = vec![Killed { connection: FIRST, at_grant, last: vec!["SELECT 1".to_owned()] }];
     History { struck: [FIRST].into(), killed, ..gone() }
+}
+
+fn killed_after_section(reported: &[u64]) -> History {
+    History { killed: killed(false).killed, ..with_events(&[FIRST, FIRST], reported) }
 }
 
 /// The tormentor has killed its session.

@@ -24,7 +24,11 @@ pub fn killed(history: &History) -> Vec<Violation> {
     // A `NamedLockPool` kills the session after a panic, because nobody knows what the closure has left in it.
     let panicked = history.reports.iter().filter(|report| report.in_turn && report.outcome == Outcome::Panicked);
     let panicked: HashSet<u64> = panicked.filter_map(|report| report.connection).collect();
-    let is_needless = |killed: &&Killed| !killed.at_grant && !panicked.contains(&killed.connection);
+    // A process may be killed after such a kill, and before it reports the panic.
+    let reported: HashSet<u64> = history.reports.iter().map(|report| report.section.0).collect();
+    let cut_short = history.events.iter().filter(|event| !reported.contains(&event.section));
+    let excused: HashSet<u64> = cut_short.map(|event| event.connection).chain(panicked.iter().copied()).collect();
+    let is_needless = |killed: &&Killed| !killed.at_grant && !excused.contains(&killed.connection);
     let from_within = healthy(history).filter(is_needless).map(|Killed { connection, last, .. }| {
         let what = format!("connection {connection} was killed from within, and {} had struck it", struck(connection));
         last.iter().fold(of(*connection, what), Violation::with)
