@@ -18,7 +18,7 @@ use crate::{
     driver::status::NamedLockConnection,
     error::NamedLockError,
     fence::{FenceError, next_token},
-    lock::{NamedLock, watch::Watch},
+    lock::{NamedLock, blocking::section::enter, watch::Watch},
     name::LockName,
     section::outcome::Section,
     session::{IdleLimit, InvalidIdleLimit, SessionInfo},
@@ -73,7 +73,7 @@ pub trait FenceExt: MysqlSession {
             let token = next_token(conn, lock.names()[0].clone())?;
             work(conn, token)
         };
-        let section = lock.section(self, fenced).map_err(FenceError::Lock)?;
+        let section = enter(self, &lock).map_err(FenceError::Lock)?.run_fallible(fenced);
         match (section.value, section.error) {
             (Ok(_), Some(error)) => Err(FenceError::Lock(error).into()),
             (value, _) => value,

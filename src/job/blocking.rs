@@ -253,6 +253,7 @@ impl SingletonJob {
         held_lock.hold().roll_back_raw(job.has_ledger());
         let ran = job.run_locked(&mut held_lock, autocommits, work);
         held_lock.hold().roll_back_raw(job.has_ledger() && ran.is_err());
+        held_lock.note_result(&ran);
         job.released(held_lock.finish(ran).1)
     }
 

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
 
-use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members};
+use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members, message::Guard};
 use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TARGET};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
@@ -70,11 +70,11 @@ where
     ///
     /// Returns the error of [`with_conn`](Self::with_conn).
     pub fn with_home<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
-        self.lend_to(work).ok_or_else(|| self.attempt.lost())
+        self.lend_to(|home, guard| work(home, guard)).ok_or_else(|| self.attempt.lost())
     }
 
     /// `None`: the lock is lost.
-    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Option<T> {
+    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut Guard<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
             self.attempt.look_at_members();
             return None;
@@ -89,7 +89,12 @@ where
     where
         E: From<QuorumError>,
     {
-        let Some(value) = self.lend_to(|_, conn| work(conn)) else {
+        let work = |_: &str, guard: &mut Guard<M>| {
+            let result = work(guard);
+            guard.held_lock_mut().note_result(&result);
+            result
+        };
+        let Some(value) = self.lend_to(work) else {
             // Nothing has run.
             let error = self.attempt.no_majority();
             let _ = self.finish();

@@ -2,6 +2,7 @@
 
 use diesel::result::Error::NotFound;
 use diesel_named_lock::job::{JobOutcome, SingletonJob, read_ledger, server_time};
+use testkit::failing::*;
 
 use crate::database::*;
 
@@ -86,4 +87,16 @@ fn the_status_has_the_last_success_and_the_failures_since() {
     assert_eq!(server_time(&mut conn), Ok(now));
     during(&job, &database, || assert_eq!(database.health(&job), (Some(success), 3)));
     assert_eq!(database.health(&job).1, 0);
+}
+
+#[test]
+fn a_retry_can_execute_the_cached_statement_that_has_failed() {
+    assert_no_hang(|| {
+        let database = database_with_ledger();
+        let mut conn = database.connect();
+        for job in [job("unrecorded"), job("recorded").once_for(1)] {
+            assert!(job.run(&mut conn, failing_query).is_err());
+            assert_eq!(job.run(&mut conn, same_query), Ok(JobOutcome::Ran(1.0)));
+        }
+    });
 }

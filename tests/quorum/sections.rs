@@ -19,6 +19,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
+    failing::*,
     world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, release_lock, wait_until},
 };
 
@@ -311,4 +312,14 @@ fn what_a_closure_that_panicked_has_left_on_its_connection_reaches_no_other_user
     let is_there = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {session}");
     wait_until("the session to be gone", || number(&mut connect_to(&servers()[0]), &is_there) == Some(0));
     assert_free(servers(), &name);
+}
+
+#[test]
+fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
+    assert_no_hang(|| {
+        let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
+        let quorum = nodes_of(&urls(servers()).map(pool)).answer_within(PATIENCE).build().unwrap();
+        assert!(quorum.run(&unheld_lock(), failing_query).is_err());
+        assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
+    });
 }

@@ -10,7 +10,6 @@ use std::{
 use super::{
     keep_alive::{self, WatchedGuard},
     section::{self, HeldLock},
-    transaction::transaction,
 };
 use crate::{
     driver::status::AnyConnection,
@@ -125,8 +124,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// In addition, a `ROLLBACK` that `KILL QUERY` has interrupted is sent again, as in
-    /// [`run_transaction`](NamedLock::run_transaction).
+    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and an error
+    /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement).
     ///
     /// # Errors
     ///
@@ -136,7 +135,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         E: From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        transaction(self.held_lock_mut().conn(), false, work)
+        self.held_lock_mut().transaction(work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

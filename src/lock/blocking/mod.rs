@@ -21,6 +21,9 @@ impl NamedLock {
     /// transaction open (which is rolled back first). If the server can't confirm the release, the session is killed and the connection
     /// marked broken, so that a pool closes it. That frees the lock within milliseconds, but perhaps after this method has returned.
     ///
+    /// If `work` returns `Err`, Diesel's statement cache is [cleared](crate::docs::transactions#after-a-failed-statement), because a
+    /// statement that has failed could hang when it is executed again.
+    ///
     /// # What it does not promise
     ///
     /// * The lock dies with the session. A closure that does not touch the connection for long learns only at the end, by
@@ -60,7 +63,7 @@ impl NamedLock {
         E: From<NamedLockError>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        self.section(conn, work)?.into_result()
+        section::enter(conn, self)?.run_fallible(work).into_result()
     }
 
     /// Like [`run`](Self::run), for a connection inside a value of your own, such as an enum with `#[derive(MultiConnection)]`.
@@ -101,7 +104,7 @@ impl NamedLock {
         G: FnMut(&mut O) -> &mut C,
         F: FnOnce(&mut O) -> Result<T, E>,
     {
-        section::run(Within { outer, to_connection }, self.locks().clone(), self.request()?, work)?.into_result()
+        section::enter(Within { outer, to_connection }, self)?.run_fallible(work).into_result()
     }
 
     /// Runs `work` if the lock is free. Does not wait, whatever the [`timeout`](Self::timeout): returns `Ok(None)` if another session holds
@@ -131,7 +134,7 @@ impl NamedLock {
     {
         let lock = self.clone().no_wait();
         let held_lock = section::begin(conn, lock.locks().clone(), lock.request()?).map_err(|(_, error)| error);
-        if_free(held_lock.map(|held_lock| held_lock.run(work)))
+        if_free(held_lock.map(|held_lock| held_lock.run_fallible(work)))
     }
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
@@ -200,6 +203,9 @@ impl NamedLock {
 
     /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like [`run`](Self::run).
     ///
+    /// It can't see an error of the closure, so [clear the statement cache](crate::docs::transactions#after-a-failed-statement) yourself after
+    /// a failed statement.
+    ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
@@ -222,6 +228,6 @@ impl NamedLock {
         C: AnyConnection,
         F: FnOnce(&mut C) -> T,
     {
-        section::run(conn, self.locks().clone(), self.request()?, work)
+        Ok(section::enter(conn, self)?.run(work))
     }
 }

@@ -1,24 +1,27 @@
 //! A section on a blocking connection, also if the closure panics.
 
 use std::{
+    mem,
     panic::{AssertUnwindSafe, catch_unwind},
     time::{Duration, Instant},
 };
 
-use diesel::result::QueryResult;
+use diesel::result::{Error, QueryResult};
 use log::warn;
 use scopeguard::{OnUnwind, ScopeGuard};
 
+use super::transaction::transaction;
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
 use crate::{
     driver::{
         access::Access,
         blocking::{Blocking, ready},
+        cache,
         status::{self, AnyConnection},
     },
     error::NamedLockError,
-    lock::owned::Owned,
+    lock::{NamedLock, owned::Owned},
     name::{LockName, names::Names},
     section::{
         acquire::Request,
@@ -37,6 +40,8 @@ pub(crate) struct HeldLock<P: Connection> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
+    /// The closure has returned an error, so one of its cached statements may have failed.
+    has_failed: bool,
 }
 
 /// The access to a blocking connection.
@@ -46,17 +51,10 @@ impl<P: Access<Target: AnyConnection>> Connection for P {}
 
 type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
 
-/// Runs a whole section.
-pub(crate) fn run<P: Connection, T>(
-    conn: P,
-    names: Names,
-    request: Request,
-    work: impl FnOnce(&mut P::Outer) -> T,
-) -> Result<Section<T>, NamedLockError> {
-    match begin(conn, names, request) {
-        Ok(held_lock) => Ok(held_lock.run(work)),
-        Err((mut conn, error)) => Err(with_holder(error, conn.connection())),
-    }
+/// Acquires the locks. A timeout names their holder.
+pub(crate) fn enter<P: Connection>(conn: P, lock: &NamedLock) -> Result<HeldLock<P>, NamedLockError> {
+    begin(conn, lock.locks().clone(), lock.request()?)
+        .map_err(|(mut conn, error)| with_holder(error, conn.connection()))
 }
 
 /// Acquires the locks, or returns the connection with the reason.
@@ -74,12 +72,12 @@ pub(crate) fn begin<P: Connection>(
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(hold, waited);
-    Ok(HeldLock { guarded, waited, granted: Instant::now() })
+    Ok(HeldLock { guarded, waited, granted: Instant::now(), has_failed: false })
 }
 
 /// Continues with locks that are already held.
 pub(crate) fn resume<P: Connection>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
-    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now() }
+    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now(), has_failed: false }
 }
 
 fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
@@ -93,6 +91,38 @@ impl<P: Connection> HeldLock<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
         let value = work(self.outer());
         self.finish(value).1
+    }
+
+    pub(crate) fn run_fallible<T, E>(
+        mut self,
+        work: impl FnOnce(&mut P::Outer) -> Result<T, E>,
+    ) -> Section<Result<T, E>> {
+        let result = work(self.outer());
+        self.note_result(&result);
+        self.finish(result).1
+    }
+
+    /// Runs the transaction of a guard. After an error it clears the cache at once, because the guard's owner may retry.
+    pub(crate) fn transaction<T, E: From<Error>>(
+        &mut self,
+        work: impl FnOnce(&mut P::Target) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let result = transaction(self.conn(), false, work);
+        self.note_result(&result);
+        self.clear_cache_if_failed();
+        result
+    }
+
+    /// After an `Err`, the statement cache is cleared at the end of the section. No query tells whether a statement has failed, and a failed one
+    /// would hang the next section on this connection, with its lock.
+    pub(crate) fn note_result<T, E>(&mut self, result: &Result<T, E>) {
+        self.has_failed = result.is_err();
+    }
+
+    pub(crate) fn clear_cache_if_failed(&mut self) {
+        if mem::take(&mut self.has_failed) && !self.hold().was_killed() {
+            clean_up(self.conn(), cache::clear);
+        }
     }
 
     /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
@@ -172,6 +202,7 @@ impl<P: Connection> HeldLock<P> {
         let error = ready(hold.release::<Blocking, _>(conn.connection())).err();
         let held = granted.elapsed();
         restore_timeouts(conn.connection(), hold);
+        self.clear_cache_if_failed();
         let (conn, hold) = self.disarm();
         (conn, hold, Section { value, waited, held, error })
     }
@@ -246,13 +277,15 @@ pub(crate) fn was_held(lost: Option<&NamedLockError>) -> bool {
     matches!(lost, None | Some(NamedLockError::TransactionLeftOpen { .. }))
 }
 
-/// The section is over, so a panic of a hook must not cost the caller its outcome.
 fn restore_timeouts<C: AnyConnection>(conn: &mut C, hold: &mut Hold) {
-    if !hold.has_shortened_timeouts() {
-        return;
+    if hold.has_shortened_timeouts() {
+        clean_up(conn, |conn| ready(hold.restore_timeouts::<Blocking, C>(conn)));
     }
-    let restore = || ready(hold.restore_timeouts::<Blocking, C>(conn));
-    if catch_unwind(AssertUnwindSafe(restore)).is_err() {
+}
+
+/// The closure has ended, so a panic of a hook must not cost the caller its outcome.
+fn clean_up<C: AnyConnection>(conn: &mut C, step: impl FnOnce(&mut C)) {
+    if catch_unwind(AssertUnwindSafe(|| step(conn))).is_err() {
         kill_silently(conn);
     }
 }

@@ -20,10 +20,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::{
         NamedLock,
-        blocking::{
-            keep_alive::{self, WatchedGuard},
-            transaction::transaction,
-        },
+        blocking::keep_alive::{self, WatchedGuard},
     },
     name::LockName,
     session::ConnectionId,
@@ -113,7 +110,7 @@ where
         E: From<diesel::result::Error>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        transaction(&mut **self, false, work)
+        self.entered_mut().held_lock.transaction(work)
     }
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.

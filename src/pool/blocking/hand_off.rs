@@ -116,6 +116,8 @@ where
 
     /// Whether the server says that the lock is held. The first answer starts a group, and each later answer proves the group so far.
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
+        // This comes first, so that the confirmation also shows that the session has survived it.
+        self.held_lock.clear_cache_if_failed();
         match &self.confirmations {
             None if is_grouped => {
                 let session = self.held_lock.session();

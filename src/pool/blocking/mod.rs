@@ -236,7 +236,7 @@ where
         E: From<NamedLockError>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        PooledSection::new(self, lock)?.run(work, Result::is_ok)?.into_result()
+        PooledSection::new(self, lock)?.run(work)?.into_result()
     }
 
     /// Runs `work` if the lock is free, as [`try_with_named_lock`](Self::try_with_named_lock) does, whatever the lock's timeout.
@@ -249,7 +249,7 @@ where
         E: From<NamedLockError>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        if_free(PooledSection::new(self, &lock.clone().no_wait())?.run(work, Result::is_ok))
+        if_free(PooledSection::new(self, &lock.clone().no_wait())?.run(work))
     }
 
     /// Like [`run`](Self::run), with `work` inside a transaction: see [`NamedLock::run_transaction`].
@@ -280,7 +280,7 @@ where
     where
         F: FnOnce(&mut PooledConnection<M>) -> T,
     {
-        PooledSection::new(self, lock)?.run(work, |_| false)
+        PooledSection::new(self, lock)?.section(work)
     }
 }
 

@@ -41,17 +41,26 @@ where
         Ok(Self { queue, options, lock, request: lock.request()?, spent: Waited::default() })
     }
 
-    /// Runs `work` when it is its turn and the lock is held. `trusted` says whether the lock may be handed off before it is proven to be held,
-    /// if the pool confirms in groups.
-    pub(super) fn run<T>(
+    /// Runs `work` when it is its turn and the lock is held.
+    pub(super) fn run<T, E>(
+        self,
+        work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
+    ) -> Result<Section<Result<T, E>>, NamedLockError> {
+        let (options, names) = (self.options, self.lock.names());
+        let (mut pooled, result) = self.enter(true)?.run(|held_lock| work(held_lock.conn()));
+        pooled.held_lock.note_result(&result);
+        let is_trusted = result.is_ok();
+        Ok(pooled.release_or_hand_off(options, names, result, is_trusted))
+    }
+
+    /// The same for a closure whose value does not say whether it has succeeded.
+    pub(super) fn section<T>(
         self,
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
-        trusted: fn(&T) -> bool,
     ) -> Result<Section<T>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
         let (pooled, value) = self.enter(true)?.run(|held_lock| work(held_lock.conn()));
-        let is_trusted = trusted(&value);
-        Ok(pooled.release_or_hand_off(options, names, value, is_trusted))
+        Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
     /// Waits until it is its turn and the lock is held. `may_be_unproven` says whether the lock may be handed to it before it is proven to be

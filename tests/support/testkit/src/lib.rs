@@ -4,6 +4,7 @@ pub mod backend;
 pub mod child;
 pub mod clusters;
 pub mod database;
+pub mod failing;
 pub mod formats;
 pub mod ignoring;
 pub mod logged;
