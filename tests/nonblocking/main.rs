@@ -2,6 +2,8 @@
 
 #[cfg(feature = "migrations")]
 mod character_sets;
+#[cfg(feature = "bb8")]
+mod composition;
 mod dropped;
 mod dropped_in_turn;
 #[cfg(feature = "bb8")]

@@ -1,6 +1,9 @@
 //! The extension trait of async connections.
 
-use std::time::{Duration, Instant};
+use std::{
+    pin::Pin,
+    time::{Duration, Instant},
+};
 
 use diesel::mysql::Mysql;
 
@@ -18,6 +21,9 @@ use crate::{
     section::ask::holds_lock,
     statement::backend::NamedLockBackend,
 };
+
+/// With `impl Future`, a caller that is generic over its connection could not be spawned (rust-lang/rust#100013).
+type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 
 /// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
 ///
@@ -52,7 +58,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
         timeout: Duration,
         work: F,
-    ) -> impl Future<Output = Result<T, E>> + Send
+    ) -> BoxFuture<'c, Result<T, E>>
     where
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
@@ -61,7 +67,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         'a: 'c,
     {
         let lock = NamedLock::new(name).map(|lock| lock.timeout(timeout));
-        async move { lock?.run(self, work).await }
+        Box::pin(async move { lock?.run(self, work).await })
     }
 
     /// Runs `work` if the named lock is free. Does not wait: returns `Ok(None)` if another session holds it.
@@ -73,7 +79,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         &'c mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
         work: F,
-    ) -> impl Future<Output = Result<Option<T>, E>> + Send
+    ) -> BoxFuture<'c, Result<Option<T>, E>>
     where
         T: Send + 'a,
         E: From<NamedLockError> + Send + 'a,
@@ -82,7 +88,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         'a: 'c,
     {
         let lock = NamedLock::new(name);
-        async move { lock?.try_run(self, work).await }
+        Box::pin(async move { lock?.try_run(self, work).await })
     }
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
@@ -102,7 +108,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
         timeout: Duration,
         work: F,
-    ) -> impl Future<Output = Result<T, E>> + Send
+    ) -> BoxFuture<'c, Result<T, E>>
     where
         T: Send + 'a,
         E: From<NamedLockError> + From<diesel::result::Error> + Send + 'a,
@@ -111,7 +117,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         'a: 'c,
     {
         let lock = NamedLock::new(name).map(|lock| lock.timeout(timeout));
-        async move { lock?.run_transaction(self, work).await }
+        Box::pin(async move { lock?.run_transaction(self, work).await })
     }
 
     /// Runs `compute` and pings the session in the same task, and returns what `compute` returns. For use inside the closure of a section.
@@ -147,17 +153,17 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # Panics
     ///
     /// Panics if `compute` panics, after the ping that is under way.
-    fn keep_alive_while<'a, 'c, T, F>(&'c mut self, interval: Duration, compute: F) -> impl Future<Output = T> + Send
+    fn keep_alive_while<'a, 'c, T, F>(&'c mut self, interval: Duration, compute: F) -> BoxFuture<'c, T>
     where
         T: Send + 'a,
         for<'r> F: AsyncFnOnce(&'r Watch) -> T + AsyncWork<&'r Watch, T, Future: Send> + Send + 'a,
         'a: 'c,
     {
-        async move {
+        Box::pin(async move {
             let limit = idle_limit(self).unwrap_or(Duration::MAX);
             let watch = Watch::new(Instant::now(), limit, "connection of a computation".to_owned());
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
-        }
+        })
     }
 
     /// Asks the server whether this session holds the named lock at this moment. One round trip.
@@ -171,13 +177,13 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
-    ) -> impl Future<Output = Result<bool, NamedLockError>> + Send {
+    ) -> BoxFuture<'_, Result<bool, NamedLockError>> {
         let name = name.try_into().map_err(Into::into);
-        async move {
+        Box::pin(async move {
             let (name, mut conn) = (name?, poison_on_drop(self));
             let holds = holds_lock::<Nonblocking, Self>(&mut conn, &name).await;
             Ok(finished(conn, holds)?)
-        }
+        })
     }
 }
 

@@ -4,13 +4,13 @@ use std::{
     any::Any,
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
     task::Poll,
 };
 
 /// An async closure whose future can be named, so that it can be required to be `Send`.
 ///
-/// Implemented for every `async |conn| …`. There is nothing to implement by hand.
+/// Implemented for every `async |conn| …`. There is nothing to implement by hand. It is the bound for a helper that passes a closure on to a section:
+/// see [the guide](crate::docs::nonblocking#helpers-that-take-a-closure).
 pub trait AsyncWork<A, T>: AsyncFnOnce(A) -> T + FnOnce(A) -> <Self as AsyncWork<A, T>>::Future {
     /// The future that the closure returns.
     type Future: Future<Output = T>;
@@ -25,11 +25,12 @@ where
 }
 
 /// Runs a future to its end or to its panic, so that something can be awaited after both.
-pub(crate) async fn caught<T>(future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
-    let mut future = pin!(future);
-    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+///
+/// The future is boxed, because each level of nested sections would otherwise make the outermost future four times as large.
+pub(crate) fn caught<T>(future: impl Future<Output = T>) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
+    let mut future = Box::pin(future);
+    poll_fn(move |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
         Ok(poll) => poll.map(Ok),
         Err(panic) => Poll::Ready(Err(panic)),
     })
-    .await
 }

@@ -1,0 +1,90 @@
+//! Sections can be nested deeply, and spawned from generic code.
+
+use std::time::Duration;
+
+use diesel::QueryResult;
+use diesel_async::pooled_connection::bb8::{Pool, PooledConnection};
+use diesel_named_lock::nonblocking::{
+    NamedLock, NamedLockConnection, NamedLockExt, job::SingletonJob, permits::Permits, pool::NamedLockPool,
+};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    nonblocking::*,
+    world::{SOON, fresh},
+};
+
+fn lock() -> NamedLock {
+    NamedLock::new(fresh("nested")).unwrap()
+}
+
+/// Tests that eight nested sections of one form work on the stack of a test, and that their future is as large as that of one.
+macro_rules! nests {
+    ($test:ident, |$conn:ident, $locks:ident, $work:ident| $section:expr) => {
+        #[tokio::test]
+        async fn $test() {
+            type Locks = NamedLockPool<Pool<AsyncDbConnection>, Db>;
+            async fn level0(_: &mut AsyncDbConnection, _: &Locks) -> QueryResult<()> {
+                Ok(())
+            }
+            macro_rules! level {
+                ($outer:ident, $inner:ident) => {
+                    async fn $outer($conn: &mut AsyncDbConnection, $locks: &Locks) -> QueryResult<()> {
+                        let $work = async |conn: &mut AsyncDbConnection| $inner(conn, $locks).await;
+                        $section.await.map(drop)
+                    }
+                };
+            }
+            level!(level1, level0);
+            level!(level2, level1);
+            level!(level3, level2);
+            level!(level4, level3);
+            level!(level5, level4);
+            level!(level6, level5);
+            level!(level7, level6);
+            level!(level8, level7);
+            let (mut conn, locks) = (connect().await, Locks::new(bb8_of(8).await));
+            let size_of_one = size_of_val(&level1(&mut conn, &locks));
+            assert_eq!(size_of_val(&level8(&mut conn, &locks)), size_of_one);
+            tokio::spawn(async move { level8(&mut conn, &locks).await }).await.unwrap().unwrap();
+        }
+    };
+}
+
+nests!(eight_sections_nest, |conn, locks, work| conn.with_named_lock(fresh("nested"), SOON, work));
+nests!(eight_runs_of_a_lock_nest, |conn, locks, work| lock().run(conn, work));
+nests!(eight_permits_nest, |conn, locks, work| Permits::new(fresh("nested"), 2)?.permit().try_run(conn, work));
+nests!(eight_jobs_nest, |conn, locks, work| SingletonJob::new(fresh("nested"))?.run(conn, work));
+nests!(eight_sections_of_a_pool_nest, |_conn, locks, work| locks.run(&lock(), async |conn| work(conn).await));
+
+async fn generic<C: NamedLockConnection<Db>>(conn: &mut C) -> QueryResult<bool> {
+    let name = fresh("generic");
+    conn.try_with_named_lock(&name, async |_| QueryResult::Ok(())).await?;
+    conn.with_named_lock_transaction(&name, SOON, async |_| QueryResult::Ok(())).await?;
+    conn.with_named_lock(&name, SOON, async |conn| {
+        conn.keep_alive_while(Duration::MAX, async |_| ()).await;
+        Ok(conn.still_holds(&name).await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_function_that_is_generic_over_its_connection_can_be_spawned() {
+    let (mut conn, pool) = (connect().await, bb8_of(1).await);
+    assert_eq!(tokio::spawn(async move { generic(&mut conn).await }).await.unwrap(), Ok(true));
+    assert_eq!(tokio::spawn(async move { generic(&mut pool.get().await.unwrap()).await }).await.unwrap(), Ok(true));
+}
+
+/// Its lifetime is what makes `Send` hard to prove.
+struct Request<'a> {
+    conn: PooledConnection<'a, AsyncDbConnection>,
+}
+
+#[tokio::test]
+async fn run_within_can_be_spawned_with_a_value_that_borrows() {
+    let pool = bb8_of(1).await;
+    let task = tokio::spawn(async move {
+        let mut request = Request { conn: pool.get().await.unwrap() };
+        lock().run_within(&mut request, |request| &mut *request.conn, async |_| QueryResult::Ok(())).await
+    });
+    task.await.unwrap().unwrap();
+}
