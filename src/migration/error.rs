@@ -2,9 +2,9 @@
 
 use std::{error::Error, fmt};
 
-use diesel::migration::MigrationVersion;
+use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 
-use super::versions;
+use super::{IDLE_LIMIT, versions};
 use crate::error::NamedLockError;
 
 /// The error of migrations under a lock, with what was done before.
@@ -83,6 +83,19 @@ pub enum MigrationError {
 impl MigrationError {
     pub(super) fn unplanned(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Unplanned { source: source.into() }
+    }
+
+    /// Adds the likely reason for a lost connection to the message of the cause. The cause keeps its type, because programs may downcast it.
+    pub(super) fn mention_idle_limit(&mut self) {
+        if let Self::Failed { source, .. } = self
+            && let Some(DatabaseError(_, cause)) = source.downcast_mut()
+        {
+            *cause = Box::new(format!(
+                "{} (the server closes a connection that a migration leaves idle for {IDLE_LIMIT:?}; if this one computes for longer, \
+                 begin it with `SET SESSION wait_timeout = 600`)",
+                cause.message()
+            ));
+        }
     }
 }
 

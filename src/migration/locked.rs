@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use diesel::migration::{MigrationSource, MigrationVersion};
-use log::warn;
+use log::{info, warn};
 
 use super::{
+    IDLE_LIMIT,
     committing::Committing,
     database_lock,
     error::MigrationError,
@@ -18,7 +19,11 @@ use crate::{
         status::{self, AnyConnection},
         transaction::commit_with_retry,
     },
-    lock::blocking::section::kill_silently,
+    error::NamedLockError,
+    lock::{
+        NamedLock,
+        blocking::section::{self, HeldLock, kill_silently},
+    },
     section::log_line::TARGET,
 };
 
@@ -44,11 +49,11 @@ where
     C: AnyConnection,
     T: AsRef<[MigrationVersion<'static>]> + Into<Vec<MigrationVersion<'static>>>,
 {
-    let lock = database_lock(conn)?.timeout(timeout);
+    let lock = database_lock(conn)?;
     // A migration may panic, too.
     let mut conn = scopeguard::guard_on_unwind(conn, kill_silently);
     let mut is_dirty = false;
-    let section = lock.section(*conn, |conn| {
+    let migrate = |conn: &mut C| {
         let before = ready(Settings::read::<Blocking, C>(conn)).map_err(MigrationError::unplanned)?;
         // Diesel caches the harness's statements, too.
         let outcome = work(&mut Committing { conn, is_galera: before.is_galera() }).inspect_err(|_| cache::clear(conn));
@@ -57,14 +62,35 @@ where
             Err(error) => matches!(error, MigrationError::Failed { .. }),
         };
         outcome
-    });
+    };
+    let section = acquire(&mut **conn, &lock, timeout).map(|held_lock| held_lock.run(migrate));
     if is_dirty {
         kill_silently(*conn);
     }
     let section = section?;
     match (section.value, section.error) {
         (Ok(done), Some(source)) => Err(MigrationError::Lost { done: done.into(), source }),
+        (Err(mut error), Some(NamedLockError::Lost { .. })) if section.held >= IDLE_LIMIT => {
+            error.mention_idle_limit();
+            Err(error)
+        }
         (value, _) => value,
+    }
+}
+
+/// Logs a wait, which would otherwise look like a program that hangs at its start.
+fn acquire<'c, C: AnyConnection>(
+    conn: &'c mut C,
+    lock: &NamedLock,
+    timeout: Duration,
+) -> Result<HeldLock<&'c mut C>, NamedLockError> {
+    match section::begin(conn, lock.locks().clone(), lock.clone().no_wait().request()?) {
+        Ok(held_lock) => Ok(held_lock),
+        Err((conn, NamedLockError::Timeout { name, .. })) if !timeout.is_zero() => {
+            info!(target: TARGET, "waiting up to {timeout:?} for the migrations of another process, which holds named lock `{name}`");
+            section::enter(conn, &lock.clone().timeout(timeout))
+        }
+        Err((conn, error)) => Err(section::with_holder(error, conn)),
     }
 }
 

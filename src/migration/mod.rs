@@ -178,7 +178,7 @@ pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// Diesel's migrations under the [lock of the database](database_lock), on plain and pooled connections, and on any other connection that is
 /// a [`MigrationHarness`].
 ///
-/// Each method waits for the lock for at most `timeout`. The time that a migration may run is not limited. While it holds the lock, the
+/// Each method waits for the lock for at most `timeout`, and logs such a wait at `info`. The time that a migration may run is not limited. While it holds the lock, the
 /// method finds out what there is to do. Each migration is committed when it is done, also in a session without autocommit.
 ///
 /// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
@@ -314,8 +314,8 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a `KILL QUERY` that strikes
 /// a [batch](self#batches-and-kill-query).
 ///
-/// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection. For such a
-/// migration, call [`run_pending`] under a lock with a longer limit:
+/// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection. Begin such a
+/// migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock with a longer limit:
 ///
 /// ```no_run
 /// # use std::time::Duration;

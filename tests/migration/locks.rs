@@ -1,6 +1,6 @@
 //! Which lock migrations take, and harnesses in between.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use diesel::connection::SimpleConnection;
 use diesel_migrations::{HarnessWithOutput, MigrationHarness};
@@ -8,8 +8,8 @@ use diesel_named_lock::{
     NamedLock, NamedLockError,
     migration::{self, MigrationError, MigrationExt},
 };
-
-use testkit::world::*;
+use log::Level;
+use testkit::{logged::logged, world::*};
 
 use crate::stage::*;
 
@@ -127,4 +127,22 @@ fn a_harness_with_output_works_under_the_lock_of_the_database() {
             "Rolling back migration 3_three"
         ]
     );
+}
+
+#[test]
+fn only_a_process_that_has_to_wait_logs_a_line_at_info() {
+    let (database, migrations) = (database(), three_tables());
+    let (mut conn, name) = (database.connect(), lock_name(&database));
+    let (elsewhere, session) = (hold_elsewhere(&name), id(&mut conn));
+    let other_process = thread::spawn(move || {
+        wait_until_waiting(session);
+        drop(elsewhere);
+    });
+    let mut entries = logged(|| {
+        conn.run_pending_migrations_locked(source(&migrations), PATIENCE).unwrap();
+        conn.revert_all_migrations_locked(source(&migrations), PATIENCE).unwrap();
+    });
+    other_process.join().unwrap();
+    entries.retain(|entry| entry.level <= Level::Info);
+    assert!(matches!(&entries[..], [wait] if wait.level == Level::Info && wait.text.contains(&name)), "{entries:?}");
 }
