@@ -36,8 +36,11 @@ pub(crate) struct IsReadOnly;
 impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         // The first variable is a number, or from MariaDB 12 on one of several words. An Aurora reader sets only the second.
+        // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`, because without InnoDB it would refuse that variable.
         out.push_sql(
-            "CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') OR @@global.innodb_read_only AS SIGNED)",
+            "CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@global.innodb_read_only */ \
+             /*M! OR (SELECT COUNT(*) FROM information_schema.GLOBAL_VARIABLES \
+             WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */ AS SIGNED)",
         );
         Ok(())
     }

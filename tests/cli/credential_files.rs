@@ -131,3 +131,13 @@ fn an_env_file_expands_variables_as_a_shell_does() {
         assert_one_sentence(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
     }
 }
+
+#[test]
+fn a_url_in_place_of_a_path_is_not_repeated() {
+    for option in ["--env-file", "--defaults-file", "--password-file"] {
+        let refused = finish(tool(&["holder", "x", option, "mysql://app:secret@127.0.0.1/shop"]));
+        assert_eq!(refused.status, 64);
+        assert_one_sentence(&refused.stderr, "must be a path");
+        assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
+    }
+}

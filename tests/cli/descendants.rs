@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, getsid, kill_process, kill_process_group};
 use testkit::{program::Program, proxy::Proxy, world::*};
 
 use crate::{stage::*, terminal::Terminal};
@@ -220,6 +220,26 @@ fn ctrl_c_also_ends_background_jobs_which_ignore_it() {
     terminal.type_in("\x03\n");
     assert_eq!(program.status(), 1);
     assert!(!is_running(step));
+}
+
+/// Like `su -c`, the shell in the middle starts its step in a new session, and outlives a signal for a while.
+#[test]
+fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the_group() {
+    let su = r#"trap 'read line; exit 1' INT TERM; exec 3<&0; echo "su=$$;"; setsid ./step <&3 & wait"#;
+    for is_ctrl_c in [true, false] {
+        let name = fresh("su");
+        let mut command = tool(&["run", &name, "--grace", "1", "-c", r#"sh -c "$SU"; echo next"#]);
+        let (mut terminal, mut program) = Terminal::start(command.env("SU", su));
+        let [su, step] = ["su", "step"].map(|label| pid(&program, label));
+        match is_ctrl_c {
+            true => terminal.type_in("\x03"),
+            false => kill_process_group(getpgid(Some(su)).unwrap(), Signal::TERM).unwrap(),
+        }
+        assert_still_held(&name);
+        terminal.type_in("\n");
+        program.status();
+        assert!(!is_running(step), "{}", program.stdout);
+    }
 }
 
 #[test]

@@ -31,6 +31,6 @@ fn without_the_table_the_command_does_not_run_and_the_lock_is_free() {
     let (database, name) = (database(), fresh("unfenced"));
     let refused = run(&database, &name, &["--fenced"]);
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
-    assert_one_sentence(&refused.stderr, "`named-lock init --fence`");
+    assert_one_sentence(&refused.stderr, "run `named-lock init --apply`");
     assert_free(&name);
 }

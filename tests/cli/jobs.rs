@@ -59,7 +59,7 @@ fn without_the_table_it_says_how_to_make_it() {
     let database = database();
     let refused = finish(tool_at(&database.url, &["jobs"]));
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
-    assert_one_sentence(&refused.stderr, "`named-lock init --jobs`");
+    assert_one_sentence(&refused.stderr, "run `named-lock init --apply`");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! `run` with a server that stalls, is read-only, or is being backed up.
 
-use diesel::connection::SimpleConnection;
+use diesel::{Connection, connection::SimpleConnection};
+use diesel_named_lock::leadership::LeaderElection;
 use rustix::process::Signal;
-use testkit::{backend::DbConnection, database::Database, program::Program, world::*};
+use testkit::{backend::DbConnection, clusters::start, database::Database, program::Program, world::*};
 
 use crate::{run_as_job::Job, stage::*};
 
@@ -81,6 +82,38 @@ fn a_read_only_server_gets_a_warning_or_is_not_used() {
     assert_eq!(standby.finish().stdout, "");
 }
 
+#[test]
+fn the_statement_time_limit_of_mariadb_does_not_end_a_wait() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    let server = private_server();
+    let mut holder = connect_to(&server);
+    holder.batch_execute("SET GLOBAL max_statement_time = 1").unwrap();
+    assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
+    let mut run = Program::start(&mut tool_at(server.url(), &["run", "x", "true"]));
+    let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock' AND TIME > 1", process_list());
+    wait_until("the limit to pass", || number(&mut holder, &waiters) == Some(1) || !run.stderr.to_string().is_empty());
+    drop(holder);
+    assert_eq!(run.status(), 0, "{}", run.stderr);
+}
+
+#[test]
+fn runs_and_leaders_work_on_a_server_without_innodb() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    let server = start(&["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="]);
+    assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
+    for option in ["-x", "--require-writable", "--once-for=v1"] {
+        let ran = finish(tool_at(server.url(), &["run", "x", option, "echo", "ran"]));
+        assert_eq!((ran.status, &*ran.stdout, &*ran.stderr), (0, "ran\n", ""), "{option}");
+    }
+    let url = server.url().to_owned();
+    let election = LeaderElection::new("x", move || DbConnection::establish(&url)).unwrap().require_writable();
+    election.campaign(SOON).unwrap().resign().unwrap();
+}
+
 /// These tests sleep, because the length of a stall or a wait is their input.
 mod slow {
     use std::{
@@ -113,18 +146,72 @@ mod slow {
     }
 
     #[test]
-    fn a_wait_without_a_time_limit_notices_a_frozen_server_and_a_failover() {
+    fn a_wait_without_a_time_limit_moves_to_the_new_server_after_a_failover() {
         let (old, name) = (private_server(), fresh("dead"));
         let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
         assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
-        let runs = [old.url(), proxy.url()].map(|url| Program::start(&mut tool_at(url, &["run", &name, "true"])));
-        let waiters = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
-        wait_until("both to wait", || number(&mut holder, &waiters) == Some(2));
+        let mut run = Program::start(&mut tool_at(proxy.url(), &["run", &name, "true"]));
+        wait_until_waiting_on(&old);
         proxy.lead_to(server());
         signal(&old, Signal::STOP);
         let start = Instant::now();
-        assert_eq!(runs.map(|mut run| run.status()), [69; 2]);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
         assert!(start.elapsed() < Duration::from_secs(50), "{:?}", start.elapsed());
+    }
+
+    /// A frozen server greets no new connection, like a proxy at its `maxconn`.
+    #[test]
+    fn a_wait_continues_if_a_full_proxy_lets_no_probe_through() {
+        let (healthy, frozen) = (private_server(), private_server());
+        let (proxy, mut holder) = (Proxy::to(&healthy), connect_to(&healthy));
+        assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
+        let mut run = Program::start(&mut tool_at(proxy.url(), &["run", "x", "true"]));
+        wait_until_waiting_on(&healthy);
+        signal(&frozen, Signal::STOP);
+        proxy.lead_to(&frozen);
+        sleep(Duration::from_secs(55));
+        drop(holder);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    #[test]
+    fn a_long_wait_that_a_proxy_cuts_continues_unless_the_server_is_down() {
+        let (job, proxies) = (Job::new(), [(); 2].map(|()| Proxy::to(server())));
+        let (list, name, elsewhere) = (process_list(), &job.0.name, hold_elsewhere(&job.0.name));
+        let [mut plain, mut once, mut without_server] =
+            [(0, ""), (0, "--once-for v1"), (1, "")].map(|(proxy, options)| {
+                let url = proxies[proxy].url().replace("/test", &format!("/{name}"));
+                job.start("run", &format!("--url {url} {options} true"))
+            });
+        let wait_for = |count, condition: &str| {
+            let query = format!(
+                "SELECT COUNT(*) AS number FROM {list} WHERE DB = '{name}' AND STATE = 'User lock' AND {condition}"
+            );
+            wait_until(condition, || number(&mut connect(), &query) == Some(count));
+        };
+        wait_for(3, "TIME > 21");
+        let [cutting, vanishing] = proxies;
+        cutting.close();
+        drop(vanishing);
+        assert_eq!(without_server.status(), 69);
+        // The new waits are renewed before a proxy would cut them again.
+        wait_for(2, "TIME BETWEEN 10 AND 20");
+        wait_for(2, "TIME < 10");
+        drop(elsewhere);
+        assert_eq!([plain.status(), once.status()], [0; 2]);
+    }
+
+    #[test]
+    fn a_wait_writes_no_warning_to_the_error_log_of_the_server() {
+        let log = tempfile::NamedTempFile::with_suffix(".err").unwrap();
+        let server = start(&[&format!("--log-error={}", log.path().display())]);
+        let mut holder = connect_to(&server);
+        assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
+        let run = Program::start(&mut tool_at(server.url(), &["run", "--verbose", "x", "true"]));
+        // The fifth report comes after the first probe.
+        wait_until("five reports", || run.stderr.to_string().lines().count() >= 5);
+        let logged = std::fs::read_to_string(log).unwrap();
+        assert!(logged.contains("ready for connections") && !logged.contains("Aborted"), "{logged}");
     }
 
     #[test]

@@ -37,6 +37,20 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
 }
 
 #[test]
+fn holder_and_break_find_the_lock_of_the_crontab_line() {
+    let (line, folder) = recipe("*/10 * * * * ", "report", "step");
+    let server = private_server();
+    let call = |arguments: &[&str]| finish(tool_at(server.url(), arguments));
+    assert_eq!(call(&["init", "--apply"]).status, 0);
+    fs::write(folder.path().join(".env"), format!("DATABASE_URL={}\n", server.url())).unwrap();
+    let mut host = start_as_service("PATH=/usr/bin:/bin", &line);
+    host.stdout.wait_for("step=");
+    let (holder, broken) = (call(&["holder", "report"]), call(&["break", "report", "--yes"]));
+    assert!(holder.stdout.contains("connection") && broken.status == 0, "{holder:?} {broken:?}");
+    assert_eq!(host.status(), 76);
+}
+
+#[test]
 fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
     let (line, folder) = recipe("ExecStart=", "worker", "job");
     let socket = socket(server());

@@ -30,6 +30,12 @@ impl Failure {
         Self::unavailable("the server does not answer: it is unreachable or overloaded, or a table is locked")
     }
 
+    pub fn no_table(subject: impl Display, table: &str) -> Self {
+        Self::unavailable(format!(
+            "{subject} needs a database with an up-to-date table `{table}` that this account may use: run `named-lock init --apply`"
+        ))
+    }
+
     /// Prints the message, and returns the exit status.
     pub fn report(self) -> u8 {
         complain(self.text);
@@ -61,9 +67,9 @@ impl From<JobError> for Failure {
                 Self { status: exit_status::NOT_ACQUIRED, text }
             }
             JobError::OtherKeyRunning { .. } => Self { status: exit_status::NOT_ACQUIRED, text: error.to_string() },
-            JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => Self::unavailable(format!(
-                "job `{job}` needs a database with an up-to-date table `named_lock_ledger`: run `named-lock init --apply`"
-            )),
+            JobError::NoLedger { job, .. } | JobError::OutdatedLedger { job, .. } => {
+                Self::no_table(format!("job `{job}`"), "named_lock_ledger")
+            }
             error => Self::unavailable(error),
         }
     }

@@ -31,7 +31,7 @@ pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
     }
     let mut conn = options.server.address()?.connect().await?;
     let mut entries = in_time(read_ledger(&mut conn)).await?.map_err(|error| match error {
-        LedgerError::NoTable { .. } => Failure::unavailable(format!("{error} (`named-lock init --jobs` prints it)")),
+        LedgerError::NoTable { .. } => Failure::no_table("`jobs`", "named_lock_ledger"),
         error => Failure::unavailable(error),
     })?;
     entries.retain(|entry| options.name.as_ref().is_none_or(|name| entry.job == name.as_str()));

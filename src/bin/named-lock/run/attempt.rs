@@ -51,20 +51,25 @@ pub enum NotRun {
     Refused(Failure),
 }
 
-/// Returns the exit status. `start` is when the first attempt began.
+/// The wait for the lock, which may span several attempts.
+#[derive(Clone, Copy)]
+pub struct Wait {
+    pub start: Instant,
+    /// Whether the last attempt lost its connection after a long wait.
+    pub was_cut: bool,
+}
+
+/// Returns the exit status.
 pub async fn attempt(
+    mut conn: AsyncMysqlConnection,
     options: &Run,
     lock: &NamedLock,
     job: Option<&SingletonJob>,
     address: &Address,
-    start: Instant,
+    wait: Wait,
 ) -> Result<u8, NotRun> {
-    let mut conn = address.connect().await.map_err(|error| match error.is_transient {
-        true => NotRun::Disconnected(error.into()),
-        false => NotRun::Refused(error.into()),
-    })?;
     let (phase, phases) = watch::channel(Phase::Waiting);
-    let mut attempt = Attempt { options, address, start, phase: &phase, progress: JoinSet::new(), ran: None };
+    let mut attempt = Attempt { options, address, wait, phase: &phase, progress: JoinSet::new(), ran: None };
     let prepared = in_time(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
     let (session, lock) = match prepared {
         Ok(prepared) => prepared,
@@ -73,7 +78,7 @@ pub async fn attempt(
     if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
     }
-    let limit_before = attempt.time_left() + ANSWER_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY);
+    let limit_before = attempt.time_left().saturating_add(ANSWER_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
     let watchdog =
         Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(ANSWER_LIMIT) };
     let work = async {
@@ -95,7 +100,7 @@ pub async fn attempt(
 struct Attempt<'a> {
     options: &'a Run,
     address: &'a Address,
-    start: Instant,
+    wait: Wait,
     phase: &'a watch::Sender<Phase>,
     /// The task that says who holds the lock.
     progress: JoinSet<()>,
@@ -112,8 +117,11 @@ impl Attempt<'_> {
     ) -> Result<(u64, NamedLock), Failure> {
         let session = sql::session(conn).await.map_err(Failure::unavailable)?;
         self.check_writable(&session)?;
+        if session.limits_statements {
+            sql::lift_statement_limit(conn).await.map_err(Failure::unavailable)?;
+        }
         if job.is_some() || self.options.fenced {
-            let limit = self.options.time_left(self.start).unwrap_or(self.options.idle_limit);
+            let limit = self.options.time_left(self.wait.start).unwrap_or(self.options.idle_limit);
             sql::limit_table_waits(conn, limit).await.map_err(Failure::unavailable)?;
         }
         match job {
@@ -188,7 +196,7 @@ impl Attempt<'_> {
             complain(format!("warning: {}; --require-writable refuses such a server", self.read_only()));
         }
         if self.options.verbose {
-            complain(format!("getting lock took {:.6} seconds", self.start.elapsed().as_secs_f64()));
+            complain(format!("getting lock took {:.6} seconds", self.wait.start.elapsed().as_secs_f64()));
             complain(format!("executing {}", command::name(&self.options.command())));
         }
         let token = if self.options.fenced { Some(self.token(conn, &held).await?) } else { None };
@@ -208,9 +216,7 @@ impl Attempt<'_> {
         let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
         match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
             Ok(token) => Ok(token.to_string()),
-            Err(error @ FenceError::NoTable { .. }) => {
-                Err(Failure::unavailable(format!("{error} (`named-lock init --fence` prints it)")))
-            }
+            Err(FenceError::NoTable { .. }) => Err(Failure::no_table("--fenced", "named_lock_fences")),
             Err(error) => Err(Failure::unavailable(error)),
         }
     }
@@ -257,7 +263,9 @@ impl Attempt<'_> {
     }
 
     fn time_left(&self) -> Duration {
-        self.options.time_left(self.start).map_or(ENDLESS, |left| left.min(ENDLESS))
+        // After a cut, the library's endless wait is better, because it keeps the connection from being idle.
+        let endless = if self.wait.was_cut { Duration::MAX } else { ENDLESS };
+        self.options.time_left(self.wait.start).map_or(endless, |left| left.min(ENDLESS))
     }
 }
 

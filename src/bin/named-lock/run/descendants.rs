@@ -44,10 +44,13 @@ impl Descendants {
         Self { sessions: vec![own_session()], ..Self::default() }
     }
 
-    /// Notes that these processes and their descendants are at work, in whichever session, before a signal makes orphans of them.
-    pub fn note_work(&mut self, roots: &[Pid]) {
-        let processes = processes();
-        let work = self.with_descendants(roots.to_vec(), &processes);
+    /// Notes the sessions in which the command works, before a signal makes orphans of their processes.
+    ///
+    /// A signal to the process group may already have ended the `command`, so its orphans in known sessions are searched, too.
+    pub fn note_work(&mut self, command: Option<Pid>) {
+        let (processes, own) = (processes(), getpid());
+        let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
+        let work = self.with_descendants(children.map(|it| it.pid).chain(command).collect(), &processes);
         self.sessions.extend(processes.iter().filter(|it| work.contains(&it.pid)).map(|it| it.session));
         self.knows_sessions = true;
         self.remember(&work);

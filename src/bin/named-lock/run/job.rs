@@ -46,7 +46,7 @@ pub struct JobOptions {
     pub lock_per_key: bool,
 
     /// Use a lock that belongs to the URL's database, so that the same job in another database runs independently. It does not exclude runs
-    /// without this option: switch all hosts while the job is not running
+    /// without this option: switch all hosts while the job is not running. `holder` and `break` need the lock's full name, which `list` shows
     #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
     pub per_database: bool,
 

@@ -75,7 +75,7 @@ pub struct Run {
     pub verbose: bool,
 
     /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this lock, by which
-    /// other systems can refuse writes that come too late. Needs the table of `named-lock init --fence`. Not with --permits or --shared
+    /// other systems can refuse writes that come too late. Needs the table of `named-lock init --apply`. Not with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 

@@ -17,22 +17,40 @@ pub struct Session {
     /// The server's setting may be shorter than `--idle-limit`.
     pub idle_limit: Duration,
     pub is_read_only: bool,
+    /// Whether MariaDB's `max_statement_time` is set.
+    pub limits_statements: bool,
 }
 
+/// Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`. A MariaDB without InnoDB would refuse `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
-    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool)>(
+    let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
         "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') \
-         OR CAST(@@GLOBAL.innodb_read_only AS CHAR) NOT IN ('0', 'OFF') LIMIT 1",
+         /*!50700 OR @@GLOBAL.innodb_read_only */ /*M! OR (SELECT COUNT(*) FROM information_schema.GLOBAL_VARIABLES \
+         WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1",
     );
-    let (id, seconds, is_read_only) = query.get_result(conn).await?;
-    Ok(Session { id, idle_limit: Duration::from_secs(seconds), is_read_only })
+    let (id, seconds, is_read_only, limits_statements) = query.get_result(conn).await?;
+    Ok(Session { id, idle_limit: Duration::from_secs(seconds), is_read_only, limits_statements })
+}
+
+/// MariaDB's limit would end the wait for the lock. The library overrides MySQL's by itself.
+pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
+    conn.batch_execute("SET SESSION max_statement_time = 0").await
 }
 
 /// Limits each wait for a locked table or row. A limit in the client alone would leave the session waiting, with its named locks.
 pub async fn limit_table_waits(conn: &mut AsyncMysqlConnection, limit: Duration) -> QueryResult<()> {
     let seconds = limit.as_secs().clamp(2, MAX_TABLE_WAIT);
-    conn.batch_execute(&format!("SET SESSION lock_wait_timeout = {seconds}, innodb_lock_wait_timeout = {seconds}"))
-        .await
+    let for_tables = format!("SET SESSION lock_wait_timeout = {seconds}");
+    match conn.batch_execute(&format!("{for_tables}, innodb_lock_wait_timeout = {seconds}")).await {
+        Ok(()) => Ok(()),
+        // The server may have no InnoDB.
+        Err(_) => conn.batch_execute(&for_tables).await,
+    }
+}
+
+/// Lets the server end the session. diesel-async would only close the socket, for which MariaDB logs a warning.
+pub async fn disconnect(mut conn: AsyncMysqlConnection) {
+    let _ = conn.batch_execute("ROLLBACK AND NO CHAIN RELEASE").await;
 }
 
 /// Returns whether a session of the same account is executing a statement, which needs no privilege.

@@ -158,12 +158,12 @@ impl<'a> Work<'a> {
             // When a signal is repeated, the command may have started a daemon in response to the first.
             Event::Terminate(signal) if self.signalled != Some(signal) => {
                 self.signalled = Some(signal);
-                self.descendants.note_work(self.running().as_slice());
+                self.descendants.note_work(self.running());
             }
-            // The same holds for Ctrl-C, which reaches the command first.
+            // Ctrl-C reaches the command first, which may have left its session in response.
             Event::KeyboardInterrupt => {
                 self.was_interrupted = true;
-                self.descendants.note_work(&[]);
+                self.descendants.note_work(None);
             }
             _ => {}
         }

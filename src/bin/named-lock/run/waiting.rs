@@ -5,6 +5,7 @@ use std::time::Duration;
 use diesel_named_lock::nonblocking::{NamedLock, operator::holders};
 use tokio::time::{Instant, sleep};
 
+use super::sql;
 use crate::{failure::Failure, output::complain_aside, server::Address};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -27,6 +28,7 @@ async fn report_for_ever(address: &Address, lock: &NamedLock) -> Result<(), Fail
         sleep(pause).await;
         let mut conn = address.connect().await?;
         let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable)?;
+        sql::disconnect(conn).await;
         let held = holders.first().map_or_else(String::new, |holder| {
             if seen.0 != Some(holder.connection_id) {
                 seen = (Some(holder.connection_id), Instant::now());

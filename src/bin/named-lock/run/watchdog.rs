@@ -13,7 +13,7 @@ use crate::server::{ANSWER_LIMIT, Address};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A single probe may fail because of a short stall, or because the lock is just changing hands.
+/// A single probe may find the lock free because it is just changing hands.
 const MAX_FAILED_PROBES: u32 = 2;
 
 /// After a signal, a healthy server has at least this time to record the run.
@@ -52,22 +52,27 @@ impl Watchdog<'_> {
     }
 
     /// Probes on other connections, because the waiting one would lose its place in the server's queue.
+    ///
+    /// A probe without a response proves nothing, because a full proxy looks like a dead server. TCP keepalive tells those apart.
     async fn connection_dead(&self) {
-        let mut failed = 0;
+        let (mut failed, mut pause) = (0, PROBE_INTERVAL);
         while failed < MAX_FAILED_PROBES {
-            sleep(PROBE_INTERVAL).await;
-            failed = if timeout(ANSWER_LIMIT, self.may_be_waiting()).await == Ok(true) { 0 } else { failed + 1 };
+            sleep(pause).await;
+            let is_gone = timeout(ANSWER_LIMIT, self.is_waiter_gone()).await.ok().flatten();
+            failed = if is_gone == Some(true) { failed + 1 } else { 0 };
+            // The server counts abandoned handshakes, and blocks a host after too many.
+            pause = if is_gone.is_some() { PROBE_INTERVAL } else { pause * 2 };
         }
     }
 
-    async fn may_be_waiting(&self) -> bool {
-        let mut conn = match self.address.connect().await {
-            Ok(conn) => conn,
-            Err(error) => return error.is_from_server || !error.is_transient,
-        };
+    /// Returns whether the lock is free although our session does not wait for it, as after a failover. `None` means no connection.
+    async fn is_waiter_gone(&self) -> Option<bool> {
+        let mut conn = self.address.connect().await.ok()?;
         // The process list alone would mislead behind a proxy, which may change the session until a lock is requested.
         let is_free = holders(&mut conn, self.lock).await.is_ok_and(|holders| holders.is_empty());
-        !is_free || sql::is_executing(&mut conn, self.session).await != Ok(false)
+        let is_gone = is_free && sql::is_executing(&mut conn, self.session).await == Ok(false);
+        sql::disconnect(conn).await;
+        Some(is_gone)
     }
 }
 

@@ -22,8 +22,6 @@ pub struct ConnectError {
     pub text: String,
     /// Whether waiting may help. It does not with a wrong password or certificate.
     pub is_transient: bool,
-    /// Whether the server is alive, and has refused.
-    pub is_from_server: bool,
 }
 
 impl From<ConnectError> for Failure {
@@ -47,10 +45,7 @@ impl Address {
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
                 Some(unreadable) => self.error(unreadable, false),
-                None => ConnectError {
-                    is_from_server: matches!(error, mysql_async::Error::Server(_)),
-                    ..self.error(explain(&error, &opts), is_transient(&error))
-                },
+                None => self.error(explain(&error, &opts), is_transient(&error)),
             }
         })?;
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
@@ -66,11 +61,7 @@ impl Address {
     }
 
     fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
-        ConnectError {
-            text: format!("no connection to the server at {}: {why}", self.shown),
-            is_transient,
-            is_from_server: false,
-        }
+        ConnectError { text: format!("no connection to the server at {}: {why}", self.shown), is_transient }
     }
 }
 

@@ -15,6 +15,13 @@ pub struct TextFile<'a> {
 impl TextFile<'_> {
     /// Returns the text without a byte order mark, and with `\n` between its lines.
     pub fn read(&self) -> Result<String, Failure> {
+        // The message must not repeat a URL, which may contain a password.
+        if self.path.to_string_lossy().contains("://") && !self.path.exists() {
+            return Err(Failure::usage(format!(
+                "the {} must be a path: give a URL in DATABASE_URL or --url",
+                self.kind
+            )));
+        }
         let bytes = fs::read(self.path).map_err(|error| self.invalid(error))?;
         let encoding = if str::from_utf8(&bytes).is_ok() { UTF_8 } else { WINDOWS_1252 };
         // A byte order mark overrides the encoding.
