@@ -56,18 +56,22 @@
 //!
 //! Call this every few minutes on every machine. One of them runs the closure each day, and a failed run is retried; see [the guide](docs::jobs).
 //!
-//! ```no_run
-//! # use std::time::Duration;
-//! # use diesel::prelude::*;
+//! ```rust,no_run
+//! use std::time::Duration;
+//!
+//! use diesel::prelude::*;
+//! use diesel_named_lock::NamedLockConnection;
 //! use diesel_named_lock::job::{JobOutcome, SingletonJob};
 //!
-//! fn tick(conn: &mut MysqlConnection) -> QueryResult<JobOutcome<usize>> {
+//! pub fn tick(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
 //!     SingletonJob::new("shop:clean-up")?
 //!         .per_database()
 //!         .once_per(Duration::from_secs(24 * 60 * 60))
 //!         .run(conn, |conn| diesel::sql_query("DELETE FROM carts").execute(conn))
 //! }
 //! ```
+//!
+//! Pass it `&mut pool.get()?`. A parameter `&mut MysqlConnection` would hide the pool, which would then keep a read-only connection after a failover.
 //!
 //! # The rest
 //!

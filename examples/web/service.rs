@@ -29,22 +29,19 @@ pub async fn serve(url: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn sell(State(locks): State<Locks>) -> Result<String, (StatusCode, String)> {
+async fn sell(State(locks): State<Locks>) -> Result<String, StatusCode> {
     let left = locks.with_named_lock_transaction(LOCK, Duration::from_secs(20), async |conn| sell_one(conn).await);
-    match left.await {
-        Ok(left) => Ok(format!("{left} left\n")),
-        // Nothing was done: the client may try again.
-        Err(error @ (NamedLockError::Timeout { .. } | NamedLockError::NoConnection { .. })) => {
-            Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
-        }
-        Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
-    }
+    left.await.map(|left| format!("{left} left\n")).map_err(|error| {
+        // Never send the error to the client: it may quote the holder's account and SQL, with another customer's data.
+        eprintln!("could not sell: {error}");
+        if error.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR }
+    })
 }
 
 /// Must not run twice at once.
 async fn sell_one(conn: &mut impl NamedLockConnection) -> Result<i32, NamedLockError> {
     let amount: i32 = stock::table.select(stock::amount).first(conn).await?;
-    // An application computes, or calls a payment service.
+    // This stands for a computation. A payment would need `tokio::spawn`, because a hang-up drops this future: see docs/async.md.
     sleep(Duration::from_millis(2)).await;
     let left = amount - 1;
     diesel::update(stock::table).set(stock::amount.eq(left)).execute(conn).await?;

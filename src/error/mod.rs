@@ -135,11 +135,15 @@ pub enum NamedLockError {
     ///
     /// A [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not already hold it.
     ///
-    /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections can be tested.
+    /// Taking the lock on a second connection silences this error, but still loses updates: the transaction's snapshot is just as old, and it
+    /// commits after the release.
+    ///
+    /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections [can be tested](crate::docs::testing).
     #[error(
-        "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data \
-         may be older than the lock: acquire the lock first, and begin inside its closure; if an outer section \
-         holds it, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction`"
+        "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
+         than the lock: use `with_named_lock_transaction` in place of that transaction (a lock on a second connection would \
+         still lose updates); if an outer section holds the lock, use `reentrant()`; in a test, replace `test_transaction` \
+         by `begin_test_transaction` on a new connection"
     )]
     #[non_exhaustive]
     OpenTransaction {
@@ -315,8 +319,8 @@ impl NamedLockError {
 
     /// Returns whether the closure has not run and the same call may succeed later.
     ///
-    /// This describes **the section that made the error**, which may be nested in a closure that has already written. So ask it of the error of
-    /// [`NamedLock::section`](crate::NamedLock::section), as [the guide's retry](crate::docs::timeouts_and_retries#retrying) does.
+    /// This describes **the section that made the error**, which may be nested in a closure that has already written. So also check that the
+    /// outer closure has not started, as [the guide's retry](crate::docs::timeouts_and_retries#retrying) does.
     ///
     /// `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Interrupted`](Self::Interrupted),
     /// [`Broken`](Self::Broken) (on another connection), and [`Deadlock`](Self::Deadlock) (after the outer section has released its

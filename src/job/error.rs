@@ -27,10 +27,10 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 /// [`NamedLockError`] is. `?` into a `JobError` recovers it:
 ///
 /// ```no_run
-/// use diesel::{MysqlConnection, prelude::*};
-/// use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+/// use diesel::prelude::*;
+/// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
 ///
-/// fn clean_up(conn: &mut MysqlConnection) -> QueryResult<JobOutcome<usize>> {
+/// fn clean_up(conn: &mut impl NamedLockConnection) -> QueryResult<JobOutcome<usize>> {
 ///     SingletonJob::new("shop:clean-up")?
 ///         .once_for("2026-11-24")
 ///         .run(conn, |conn| diesel::sql_query("DELETE FROM carts WHERE abandoned").execute(conn))

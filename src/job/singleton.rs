@@ -23,14 +23,14 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
 ///
-/// use diesel::{MysqlConnection, prelude::*};
-/// use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
+/// use diesel::prelude::*;
+/// use diesel_named_lock::{NamedLockConnection, job::{JobError, JobOutcome, SingletonJob}};
 ///
 /// static NIGHTLY: LazyLock<SingletonJob> = LazyLock::new(|| {
 ///     SingletonJob::new("shop:nightly-report").expect("a valid name").once_per(Duration::from_secs(24 * 3600))
 /// });
 ///
-/// fn nightly(conn: &mut MysqlConnection) -> Result<(), JobError> {
+/// fn nightly(conn: &mut impl NamedLockConnection) -> Result<(), JobError> {
 ///     let outcome = NIGHTLY.run(conn, |conn| {
 ///         diesel::sql_query("INSERT INTO report SELECT * FROM sales").execute(conn)?;
 ///         Ok::<_, JobError>(())

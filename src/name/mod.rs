@@ -151,7 +151,7 @@ impl LockName {
     ///
     /// The name is a readable prefix of the text, `#`, and half of its SHA-256 (128 bits) in hexadecimal. The same text gives the same
     /// name in every version of this crate. Different texts, even if they differ only in letter case, give different names on MySQL and
-    /// on MariaDB, as far as 128 bits go.
+    /// on MariaDB, as far as 128 bits go. So [normalize user input](crate::docs::choosing_a_name#names-from-user-input) as your column compares it.
     ///
     /// ```
     /// use diesel_named_lock::LockName;

@@ -1,7 +1,9 @@
 //! The recipes, the SQL and the grants that the guides show, on a real server.
-#![cfg(feature = "async")]
+#![cfg(all(feature = "bb8", feature = "migrations"))]
 
-mod name_from_read;
-mod recipes;
-mod retry;
+mod copied;
+mod jobs;
+mod migrations;
+mod nonblocking;
+mod sections;
 mod sql_and_grants;

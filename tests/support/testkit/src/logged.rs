@@ -32,7 +32,8 @@ impl Log for Collector {
     }
 
     fn log(&self, record: &Record<'_>) {
-        if record.target() == "diesel_named_lock" {
+        // The recipes of the guides log, too.
+        if record.target() == "diesel_named_lock" || record.target().starts_with("guides::") {
             let mut keys = Keys(Vec::new());
             record.key_values().visit(&mut keys).unwrap();
             let entry = Entry { level: record.level(), text: record.args().to_string(), keys: keys.0 };

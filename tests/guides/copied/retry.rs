@@ -1,4 +1,4 @@
-use std::thread;
+use std::{cell::Cell, thread};
 
 use backon::{BlockingRetryable, ExponentialBuilder};
 use diesel::{prelude::*, r2d2::ConnectionManager};
@@ -9,8 +9,13 @@ pub fn run_with_retry<T>(
     lock: &NamedLock,
     work: impl Fn(&mut MysqlConnection) -> Result<T, NamedLockError>,
 ) -> Result<T, NamedLockError> {
-    // `section` fails only if `work` has not run. An error of `work` is inside its `Ok`, and is not retried.
-    let attempt = || locks.section(lock, |conn| work(conn));
+    let has_run = Cell::new(false);
+    let attempt = || {
+        locks.run(lock, |conn| {
+            has_run.set(true);
+            work(conn)
+        })
+    };
     let backoff = ExponentialBuilder::new().with_jitter();
-    attempt.retry(backoff).sleep(thread::sleep).when(NamedLockError::is_transient).call()?.into_result()
+    attempt.retry(backoff).sleep(thread::sleep).when(|error| error.is_transient() && !has_run.get()).call()
 }

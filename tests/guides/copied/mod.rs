@@ -1,0 +1,34 @@
+//! The recipes, exactly as the guides show them.
+
+pub mod async_helper;
+pub mod email;
+pub mod front_page;
+pub mod handler;
+pub mod name_from_read;
+pub mod nightly;
+pub mod payment;
+pub mod retry;
+pub mod statement_cache;
+pub mod test_transaction;
+pub mod timer;
+
+#[test]
+fn the_recipes_are_those_of_the_guides() {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap();
+    for (recipe, page) in [
+        ("async_helper", "docs/async.md"),
+        ("email", "docs/names.md"),
+        ("front_page", "src/lib.rs"),
+        ("handler", "docs/async.md"),
+        ("name_from_read", "docs/transactions.md"),
+        ("nightly", "docs/jobs.md"),
+        ("payment", "docs/async.md"),
+        ("retry", "docs/timeouts.md"),
+        ("statement_cache", "docs/transactions.md"),
+        ("test_transaction", "docs/testing.md"),
+        ("timer", "docs/jobs.md"),
+    ] {
+        let text = read(page).replace("//! ", "").replace("//!", "");
+        assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
+    }
+}

@@ -1,0 +1,60 @@
+//! The recipes of docs/jobs.md and of the front page do what they say.
+
+use std::{
+    sync::mpsc::{self, TryRecvError},
+    thread,
+};
+
+use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
+use diesel_named_lock::{
+    job::{JobOutcome, SingletonJob},
+    migration::{MIGRATIONS, MigrationExt},
+};
+use testkit::{
+    clusters::{connect_to, side_by_side, start},
+    database::database,
+    proxy::Proxy,
+    world::*,
+};
+
+use crate::copied::{front_page, nightly, timer::invoices_at_midnight};
+
+#[test]
+fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
+    const MIDNIGHT: u32 = 1_900_022_400;
+    let database = database();
+    let (mut conn, mut backfill) = (database.connect(), database.connect());
+    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            for key in (0..).take_while(|_| ended.try_recv() == Err(TryRecvError::Empty)) {
+                let job = SingletonJob::new("shop:invoices").unwrap().per_database().once_for(key).lock_per_key();
+                let _ = job.run(&mut backfill, |_| QueryResult::Ok(())).unwrap();
+            }
+        });
+        for night in 0..60 {
+            conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + night * 86_400)).unwrap();
+            let outcome = invoices_at_midnight().unwrap().run(&mut conn, |_| QueryResult::Ok(()));
+            assert_eq!(outcome, Ok(JobOutcome::Ran(())), "night {night}");
+        }
+    });
+}
+
+#[test]
+fn after_a_failover_each_old_connection_of_a_default_pool_fails_one_tick() {
+    let [old, new] = side_by_side(|_| start(&[]));
+    for mut conn in [&old, &new].map(connect_to) {
+        conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        conn.batch_execute(
+            "CREATE TABLE carts (id INT); CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost",
+        )
+        .unwrap();
+    }
+    let proxy = Proxy::to(&old);
+    let pools = [(); 2].map(|()| Pool::new(Manager::new(proxy.url().replace("root", "app"))).unwrap());
+    proxy.lead_to(&new);
+    connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
+    assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
+    assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&mut pools[1].get().unwrap()).is_ok()));
+}

@@ -1,0 +1,36 @@
+//! A migration in Rust that leaves its connection idle for longer than the idle limit.
+
+use diesel::{connection::SimpleConnection, prelude::*, result::Error};
+use diesel_migrations::{RustMigration, RustMigrationSource};
+use diesel_named_lock::migration::{MigrationError, MigrationExt};
+use testkit::{database::database, world::*};
+
+const REMEDY: &str = "SET SESSION wait_timeout = 600";
+
+/// Runs a migration that sends one statement, and then computes until the server has closed another session after 6 idle seconds.
+fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
+    let migration = RustMigration::new(move |conn: &mut MysqlConnection| {
+        conn.batch_execute(statement)?;
+        let name = fresh("idle");
+        let mut idle = hold_elsewhere(&name);
+        idle.conn.batch_execute("SET wait_timeout = 6")?;
+        wait_until("six seconds to pass", || holder(&name).is_none());
+        Ok(())
+    });
+    let mut source = RustMigrationSource::new();
+    source.add_migration("1", "computes", migration).unwrap();
+    database().connect().run_pending_migrations_locked(source, SOON).map(|ran| ran.len())
+}
+
+#[test]
+fn the_error_names_the_limit_and_the_remedy() {
+    let error = migrate("DO 0").unwrap_err();
+    assert!(["idle for 5s", REMEDY].iter().all(|part| error.to_string().contains(part)), "{error}");
+    assert!(matches!(error, MigrationError::Failed { source, .. } if source.is::<Error>()));
+}
+
+#[test]
+fn the_remedy_of_the_guide_lets_it_finish() {
+    assert!(include_str!("../../docs/migrations.md").contains(REMEDY));
+    assert_eq!(migrate(REMEDY).unwrap(), 1);
+}

@@ -1,0 +1,67 @@
+//! The recipes of docs/async.md do what it says.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
+};
+
+use axum::{extract::State, http::StatusCode};
+use diesel::connection::SimpleConnection;
+use diesel_async::pooled_connection::bb8::Pool;
+use diesel_named_lock::nonblocking::pool::NamedLockPool;
+use testkit::{
+    backend::AsyncDbConnection,
+    database::{Database, database},
+    logged::logged,
+    nonblocking::{Manager, connect, drop_once, id},
+    world::{hold_elsewhere, holder},
+};
+use tokio::{runtime::Runtime, sync::oneshot};
+
+use crate::copied::{async_helper::with_stock, handler::sell, payment::pay};
+
+async fn locks(database: &Database) -> NamedLockPool<Pool<AsyncDbConnection>> {
+    NamedLockPool::new(Pool::builder().build(Manager::new(database.tcp_url())).await.unwrap())
+}
+
+/// Both recipes use the name `shop:stock`, so they can't be tested in parallel.
+#[test]
+fn the_helper_can_be_spawned_and_the_handler_tells_only_the_log_who_holds_the_lock() {
+    let (database, runtime) = (database(), Runtime::new().unwrap());
+    let task = runtime.spawn(async {
+        with_stock(&mut connect().await, async |conn| Ok(Some(id(conn).await) == holder("shop:stock"))).await
+    });
+    assert_eq!(runtime.block_on(task).unwrap(), Ok(true));
+
+    let locks = runtime.block_on(locks(&database));
+    let request = || runtime.block_on(sell(State(locks.clone())));
+    assert_eq!(request(), StatusCode::INTERNAL_SERVER_ERROR);
+    database.connect().batch_execute("CREATE TABLE stock AS SELECT 5 AS amount").unwrap();
+    assert_eq!(request(), StatusCode::OK);
+    let elsewhere = hold_elsewhere("shop:stock");
+    let entries = logged(|| assert_eq!(request(), StatusCode::SERVICE_UNAVAILABLE));
+    let expected = format!("held by connection {}", elsewhere.id);
+    assert!(
+        entries.iter().any(|entry| entry.level == log::Level::Error && entry.text.contains(&expected)),
+        "{entries:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_client_that_hangs_up_and_repeats_its_request_is_charged_once() {
+    let (database, charges) = (database(), Arc::new(AtomicU32::new(0)));
+    database.connect().batch_execute("CREATE TABLE orders AS SELECT 7 AS id, FALSE AS paid").unwrap();
+    let locks = locks(&database).await;
+    let request = |response: oneshot::Receiver<()>| {
+        let charges = charges.clone();
+        pay(locks.clone(), 7, async move {
+            charges.fetch_add(1, Ordering::Relaxed);
+            Ok(response.await?)
+        })
+    };
+    let (provider, response) = oneshot::channel();
+    drop_once(request(response), "the charge", || charges.load(Ordering::Relaxed) == 1).await;
+    provider.send(()).expect("the section still waits for the provider");
+    request(oneshot::channel().1).await.unwrap();
+    assert_eq!(charges.load(Ordering::Relaxed), 1);
+}

@@ -1,0 +1,132 @@
+//! The recipes for blocking sections do what their guides say.
+
+use std::{
+    sync::atomic::{AtomicU32, Ordering},
+    thread,
+    time::Duration,
+};
+
+use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
+use testkit::{database::database, failing::*, world::*};
+
+use crate::copied::{
+    email::lock_of_email, name_from_read::pay, retry::run_with_retry, statement_cache::clear_statement_cache,
+    test_transaction::test_transaction,
+};
+
+#[test]
+fn a_failed_wait_is_retried_but_not_a_closure_whose_nested_section_timed_out() {
+    let (outer, inner, runs) = (fresh("outer"), fresh("inner"), AtomicU32::new(0));
+    let (outer_holder, _inner_holder) = (hold_elsewhere(&outer), hold_elsewhere(&inner));
+    let (locks, lock) = (NamedLockPool::new(pool_of_one()), NamedLock::new(&outer).unwrap().timeout(PATIENCE));
+    let waiter = id(&mut locks.pool().get().unwrap());
+    let interrupter = thread::spawn(move || {
+        wait_until_waiting(waiter);
+        kill_query(waiter);
+        drop(outer_holder);
+    });
+    let outcome = run_with_retry(&locks, &lock, |conn| {
+        runs.fetch_add(1, Ordering::Relaxed);
+        conn.with_named_lock(&inner, Duration::ZERO, |_| Ok(()))
+    });
+    interrupter.join().unwrap();
+    assert!(matches!(outcome, Err(NamedLockError::Timeout { name, .. }) if name == *inner));
+    assert_eq!(runs.into_inner(), 1);
+}
+
+#[test]
+fn the_request_after_a_failed_statement_works_with_the_retry_recipe() {
+    assert_no_hang(|| {
+        let (locks, lock) = (NamedLockPool::new(pool_of_one()), NamedLock::new(fresh("retry")).unwrap());
+        assert!(run_with_retry(&locks, &lock, |conn| Ok(failing_query(conn)?)).is_err());
+        assert_eq!(run_with_retry(&locks, &lock, |conn| Ok(same_query(conn)?)).unwrap(), 1.0);
+    });
+}
+
+#[test]
+fn a_closure_that_clears_the_cache_can_retry_a_failed_statement() {
+    assert_no_hang(|| {
+        let retried = connect().with_named_lock(fresh("swallowed"), SOON, |conn| {
+            failing_query(conn).or_else(|_| {
+                clear_statement_cache(conn);
+                same_query(conn)
+            })
+        });
+        assert_eq!(retried, Ok(1.0));
+    });
+}
+
+#[test]
+fn addresses_that_a_column_treats_as_equal_have_one_lock_or_are_refused() {
+    let database = database();
+    let mut conn = database.connect();
+    let table = "CREATE TABLE members (email VARCHAR(50)) CHARSET utf8mb4 COLLATE utf8mb4_general_ci";
+    conn.batch_execute(&format!("{table}; INSERT INTO members VALUES ('ann@example.org')")).unwrap();
+    let lock = lock_of_email("ann@example.org");
+    for (email, expected) in [("Ann@Example.org", &lock), ("änn@example.org", &None), ("ann@example.org ", &None)] {
+        assert_eq!(
+            number(&mut conn, &format!("SELECT COUNT(*) AS number FROM members WHERE email = '{email}'")),
+            Some(1)
+        );
+        assert_eq!(lock_of_email(email), *expected);
+    }
+    assert_ne!(lock_of_email("bob@example.org"), lock);
+}
+
+#[test]
+fn tests_with_the_helper_work_one_after_the_other_and_block_each_other_in_parallel() {
+    let (database, name) = (database(), fresh("stock"));
+    database.connect().batch_execute("CREATE TABLE stock AS SELECT 5 AS amount").unwrap();
+    let sell = |conn: &mut diesel::MysqlConnection, timeout| {
+        conn.with_named_lock_transaction(&name, timeout, |conn| {
+            conn.batch_execute("UPDATE stock SET amount = amount - 1")?;
+            QueryResult::Ok(number(conn, "SELECT amount AS number FROM stock"))
+        })
+    };
+    for _ in 0..2 {
+        assert_eq!(test_transaction(&database.url, |conn| sell(conn, SOON)), Some(4));
+    }
+    thread::scope(|scope| {
+        let second_section = test_transaction(&database.url, |conn| {
+            sell(conn, SOON)?;
+            scope.spawn(|| test_transaction(&database.url, |conn| sell(conn, SOON)));
+            wait_until("the other test to hold the lock", || holder(&name).is_some());
+            QueryResult::Ok(sell(conn, Duration::ZERO))
+        });
+        assert!(NamedLockError::from(second_section.unwrap_err()).is_timeout());
+    });
+}
+
+#[test]
+fn an_order_that_moves_during_the_wait_is_paid_under_the_lock_of_its_new_customer() {
+    let database = database();
+    let (mut payer, mut other) = (database.connect(), database.connect());
+    other.batch_execute("CREATE TABLE orders AS SELECT 7 AS id, 1 AS customer, FALSE AS paid").unwrap();
+    let (mut first, second, session) = (hold_elsewhere("customer:1"), hold_elsewhere("customer:2"), id(&mut payer));
+    let paying = thread::spawn(move || pay(&mut payer, 7));
+    wait_until_waiting(session);
+    other.batch_execute("UPDATE orders SET customer = 2").unwrap();
+    release_lock(&mut first.conn, "customer:1");
+    assert_eq!(get_lock(&mut first.conn, "customer:1", 60), Some(1));
+    wait_until_waiting(session);
+    assert_eq!(number(&mut other, "SELECT paid AS number FROM orders"), Some(0));
+    drop(second);
+    paying.join().unwrap().unwrap();
+    assert_eq!(number(&mut other, "SELECT paid AS number FROM orders"), Some(1));
+}
+
+#[test]
+fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_section_is_broken() {
+    let pool = Pool::builder().max_size(1).test_on_check_out(false).build(Manager::new(server().url())).unwrap();
+    let close_idle_connection = || {
+        let session = id(&mut pool.get().unwrap());
+        kill(session);
+        wait_until("the session to end", || !is_alive(session));
+    };
+    let lock = NamedLock::new(fresh("untested")).unwrap().timeout(SOON);
+    close_idle_connection();
+    assert!(matches!(lock.section(&mut pool.get().unwrap(), |_| ()), Err(NamedLockError::Broken { .. })));
+    close_idle_connection();
+    NamedLockPool::new(pool).run(&lock, |_| Ok::<_, NamedLockError>(())).unwrap();
+}
