@@ -1,16 +1,15 @@
 //! The two programs that stand beside each other in docs/comparison.md, on one lock.
 
 use std::{
-    env,
     fs::{self, File},
     io,
-    path::Path,
     process::{Command, Stdio},
 };
 
 use testkit::{
     database::{Database, database},
-    world::{assert_free, connect, fresh, number, process_list, wait_until},
+    interpreters::python,
+    world::{assert_free, connect, fresh, number, process_list, skip_without, wait_until},
 };
 
 use crate::program::{Program, example};
@@ -23,13 +22,17 @@ const IN_TURN: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rust"
 /// They write to one file, which shows who was inside when.
 #[test]
 fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
+    let Some(python) = python() else { return skip_without("Python with the lock libraries") };
     let (database, name, folder) = (database(), fresh("pymysqllock"), tempfile::tempdir().unwrap());
     let log = folder.path().join("log");
     let (output, read) = (File::create(&log).unwrap(), || fs::read_to_string(&log).unwrap());
 
     let mut programs = Vec::new();
     for (before, language) in IN_TURN.into_iter().enumerate() {
-        let mut command = if language == "Python" { python() } else { example("from_pymysqllock") };
+        let mut command = if language == "Python" { Command::new(&python) } else { example("from_pymysqllock") };
+        if language == "Python" {
+            command.args(["-W", "ignore", PROGRAM]);
+        }
         command.arg(&name).env("DATABASE_URL", database.tcp_url());
         programs.push(start(&mut command, &output));
         wait_until(&format!("{language} to begin or to wait"), || match before {
@@ -51,16 +54,6 @@ fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
     }
     assert_eq!(read(), expected);
     assert_free(&name);
-}
-
-fn python() -> Command {
-    let test = env::current_exe().unwrap();
-    let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");
-    let python = target.join("interop/bin/python");
-    assert!(Path::new(&python).exists(), "there is no {}: `tests/run` installs it", python.display());
-    let mut command = Command::new(python);
-    command.args(["-W", "ignore", PROGRAM]);
-    command
 }
 
 fn start(command: &mut Command, output: &File) -> Program {

@@ -1,41 +1,21 @@
 //! A client in another language, as a process.
 
 use std::{
-    env,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, Command, Stdio},
 };
 
 use testkit::{database::Database, world::wait_until};
 
-/// With the packages of `requirements.txt`.
-pub fn python(script: &str) -> Command {
-    let test = env::current_exe().expect("a path");
-    let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");
-    with_script(target.join("interop/bin/python"), script)
-}
-
-pub fn php(script: &str) -> Command {
-    with_script("php".into(), script)
-}
-
-pub fn ruby(script: &str) -> Command {
-    with_script("ruby".into(), script)
-}
-
-fn with_script(program: PathBuf, script: &str) -> Command {
-    let mut command = Command::new(program);
-    command.arg(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop")).join(script));
-    command
-}
-
 /// It is killed when the test is over.
 pub struct Client(Child);
 
 impl Client {
-    pub fn start(command: &mut Command, database: &Database) -> Self {
+    pub fn start(interpreter: &Path, script: &str, arguments: &[&str], database: &Database) -> Self {
+        let mut command = Command::new(interpreter);
+        command.arg(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop")).join(script)).args(arguments);
         let started = command.env("DATABASE_URL", database.tcp_url()).stdin(Stdio::null()).spawn();
-        Self(started.unwrap_or_else(|error| panic!("{command:?}: {error}; `tests/run` installs it")))
+        Self(started.unwrap_or_else(|error| panic!("{command:?}: {error}")))
     }
 
     #[track_caller]

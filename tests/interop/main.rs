@@ -6,18 +6,16 @@
 mod client;
 mod counter;
 
-use std::{process::Command, thread};
+use std::{path::Path, thread};
 
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::NamedLockPool};
 use testkit::{
     database::{Database, database},
-    world::{PATIENCE, assert_free, connect, fresh, hold_elsewhere, number, process_list, wait_until},
+    interpreters::{php, python, ruby},
+    world::{PATIENCE, assert_free, connect, fresh, hold_elsewhere, number, process_list, skip_without, wait_until},
 };
 
-use crate::{
-    client::{Client, php, python, ruby},
-    counter::Counter,
-};
+use crate::{client::Client, counter::Counter};
 
 /// Increments of each contender.
 const ROUNDS: u32 = 20;
@@ -26,22 +24,26 @@ const OF_EACH: u32 = 2;
 
 #[test]
 fn pymysqllock_sections_and_a_pool_never_overlap() {
-    contend(|| python("with_pymysqllock.py"));
+    let Some(python) = python() else { return skip_without("Python with the lock libraries") };
+    contend(&python, "with_pymysqllock.py");
 }
 
 #[test]
 fn sqlalchemy_dlock_sections_and_a_pool_never_overlap() {
-    contend(|| python("with_sqlalchemy_dlock.py"));
+    let Some(python) = python() else { return skip_without("Python with the lock libraries") };
+    contend(&python, "with_sqlalchemy_dlock.py");
 }
 
 #[test]
 fn php_with_mysqli_sections_and_a_pool_never_overlap() {
-    contend(|| php("with_mysqli.php"));
+    let Some(php) = php() else { return skip_without("PHP with mysqli") };
+    contend(&php, "with_mysqli.php");
 }
 
 #[test]
 fn ruby_with_mysql2_sections_and_a_pool_never_overlap() {
-    contend(|| ruby("with_mysql2.rb"));
+    let Some(ruby) = ruby() else { return skip_without("Ruby with mysql2") };
+    contend(&ruby, "with_mysql2.rb");
 }
 
 /// What the others would show if the lock were none. On a busy machine, one thread may be done before the next one begins.
@@ -58,13 +60,13 @@ fn without_a_lock_increments_are_lost() {
     });
 }
 
-fn contend(client: impl Fn() -> Command) {
+fn contend(interpreter: &Path, script: &str) {
     let (database, name, counter) = (database(), fresh("interop"), Counter::new());
     let locks = NamedLockPool::new(database.pool_of_one());
     // Nobody begins before all are there, for which the first one waits long on a busy machine.
     let gate = hold_elsewhere(&name);
     let arguments = [name.as_str(), counter.path(), &ROUNDS.to_string()];
-    let clients: Vec<_> = (0..OF_EACH).map(|_| Client::start(client().args(arguments), &database)).collect();
+    let clients: Vec<_> = (0..OF_EACH).map(|_| Client::start(interpreter, script, &arguments, &database)).collect();
     let increment = || {
         counter.increment();
         Ok::<_, NamedLockError>(())

@@ -7,7 +7,7 @@ use diesel_named_lock::{
     operator::{Severity, Topic, server_report},
 };
 
-use test_server::Server;
+use test_server::{Server, galera_library};
 use testkit::{
     backend::DbConnection,
     clusters::{
@@ -65,6 +65,7 @@ fn a_promotion_frees_no_lock_and_a_section_on_a_demoted_primary_that_lives_on_en
 fn a_node_of_a_multi_writer_cluster_is_a_danger() {
     let (node, topic) = match is_mysql() {
         true => (start_group::<1>(Mode::MultiPrimary).into_iter().next().unwrap(), Topic::GroupReplication),
+        false if galera_library().is_err() => return skip_without("Galera"),
         false => (galera::first_node(), Topic::Galera),
     };
     let mut conn = connect_to(&node);

@@ -138,6 +138,9 @@ fn a_waiting_exclusive_section_is_first_in_line_with_what_it_has_so_far() {
 
 #[test]
 fn without_the_locks_of_waiters_the_first_in_line_is_known_and_those_behind_it_are_apart() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     let (mut conn, name) = (operator(), fresh("unassigned"));
     let permits = Permits::new(&name, 1).unwrap();
     let (holder, guard) = hold(server(), permits.permit());

@@ -6,6 +6,7 @@ use diesel_named_lock::{
     operator::{Severity, Topic, break_lock, server_report},
 };
 
+use test_server::galera_library;
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, galera::Cluster},
@@ -18,6 +19,8 @@ use crate::report::*;
 fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
     if is_mysql() {
         return skip("MariaDB");
+    } else if galera_library().is_err() {
+        return skip_without("Galera");
     }
     let cluster = Cluster::start();
     let mut conn = connect_to(&cluster.nodes[0]);
@@ -44,6 +47,8 @@ fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
 fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     if is_mysql() {
         return skip("MariaDB");
+    } else if galera_library().is_err() {
+        return skip_without("Galera");
     }
     let cluster = Cluster::start();
     let (mut operator, connect) = (connect_to(&cluster.nodes[0]), || connect_to(&cluster.nodes[0]));

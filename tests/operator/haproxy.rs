@@ -11,7 +11,7 @@ use crate::proxies::*;
 /// Of the proxy: `timeout client` and `timeout server`. Enough for a ping that is late on a busy machine.
 const IDLE: Duration = Duration::from_secs(6);
 
-fn haproxy() -> Proxy {
+fn haproxy() -> Option<Proxy> {
     let (idle, upstream) = (IDLE.as_millis(), upstream());
     Proxy::start("haproxy", |port, _| {
         format!(
@@ -23,7 +23,8 @@ fn haproxy() -> Proxy {
 
 #[test]
 fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
-    let (proxy, name) = (haproxy(), fresh("idle"));
+    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let name = fresh("idle");
     let mut conn = proxy.connect();
     let own = id(&mut conn);
     let outcome = conn.with_named_lock(&name, SOON, |_| {
@@ -36,7 +37,8 @@ fn behind_haproxy_a_section_that_is_idle_for_longer_than_its_timeout_is_lost() {
 
 #[test]
 fn behind_haproxy_keep_alive_while_keeps_the_lock() {
-    let (proxy, name) = (haproxy(), fresh("kept_alive"));
+    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let name = fresh("kept_alive");
     let outcome: Result<_, NamedLockError> = proxy.connect().with_named_lock(&name, SOON, |conn| {
         Ok(conn.keep_alive_while(IDLE / 12, |watch| {
             thread::sleep(IDLE * 3 / 2);
@@ -50,7 +52,8 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
 /// Documented in `docs/deployments.md`.
 #[test]
 fn behind_haproxy_waiting_for_longer_than_its_timeout_is_broken_and_leaves_no_waiter() {
-    let (proxy, name) = (haproxy(), fresh("waiting"));
+    let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
+    let name = fresh("waiting");
     let mut conn = proxy.connect();
     let own = id(&mut conn);
     let elsewhere = hold_elsewhere(&name);

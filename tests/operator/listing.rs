@@ -125,6 +125,9 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
 
 #[test]
 fn waiters_of_which_the_server_does_not_say_for_what_are_listed_apart() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     if is_mysql() {
         return skip("MariaDB"); // It always says.
     }
@@ -148,6 +151,9 @@ fn waiters_of_which_the_server_does_not_say_for_what_are_listed_apart() {
 
 #[test]
 fn mariadbs_plugin_has_the_time_that_a_lock_has_been_held() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     // The plugin has no time of a lock that is older than itself.
     let mut conn = operator();
     let (name, _) = scoped("since");

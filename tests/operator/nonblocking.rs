@@ -1,8 +1,6 @@
 //! An operator's functions on async connections.
 
-use std::sync::OnceLock;
-
-use diesel::{connection::SimpleConnection as _, sql_query};
+use diesel::sql_query;
 use diesel_async::RunQueryDsl;
 use diesel_named_lock::{
     LockName, NamedLockError, SessionInfo,
@@ -22,15 +20,9 @@ use testkit::{
 };
 use tokio::time::timeout;
 
-/// To the shared server, which lists its locks: MariaDB by its plugin.
+/// To the shared server, which lists its locks.
 async fn operator() -> AsyncDbConnection {
-    static PREPARED: OnceLock<()> = OnceLock::new();
-    PREPARED.get_or_init(|| {
-        if !is_mysql() {
-            let install = "INSTALL PLUGIN IF NOT EXISTS metadata_lock_info SONAME 'metadata_lock_info'";
-            world::connect().batch_execute(install).expect("the plugin that `tests/setup.sh` fetched");
-        }
-    });
+    crate::stage::lacks_plugin();
     connect().await
 }
 

@@ -18,6 +18,9 @@ fn grant_of<T: std::fmt::Debug>(outcome: Result<T, OperatorError>) -> String {
 /// The name of the account needs quoting.
 #[test]
 fn without_its_privilege_the_list_is_an_error_with_the_grant() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     let account = fresh("o'x@y");
     let mut conn = connect_as(&account, &[]);
     let (name, _) = scoped("unseen");

@@ -21,8 +21,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The configuration is made from the proxy's port, a folder of its own and the addresses of the servers.
-    pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Self {
+    /// The configuration is made from the proxy's port and a folder of its own. Returns `None` if the program is not installed.
+    pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Option<Self> {
+        let unpacked = unpacked()?;
         let (port, folder) = (low_port(), tempfile::tempdir().expect("a folder"));
         let file = folder.path().join("proxy.conf");
         fs::write(&file, configuration(port, folder.path())).expect("a configuration");
@@ -31,7 +32,7 @@ impl Proxy {
         let process = Command::new("/bin/sh")
             .args(["-c", r#"log=$1; shift; "$@" </dev/null >"$log" 2>&1 & read -r _; kill -9 $!"#, "keeper"])
             .arg(folder.path().join("log"))
-            .arg(unpacked().join("bin").join(program))
+            .arg(unpacked.join("bin").join(program))
             .args([Path::new(option), &file])
             .stdin(Stdio::piped())
             .process_group(0)
@@ -39,7 +40,7 @@ impl Proxy {
             .expect("a shell");
         let proxy = Self { port, process, _folder: folder };
         wait_until(&format!("{program} to lead to the server"), || DbConnection::establish(&proxy.url()).is_ok());
-        proxy
+        Some(proxy)
     }
 
     /// Not encrypted, so that the proxy reads along.
@@ -65,9 +66,8 @@ pub fn upstream() -> String {
     format!("127.0.0.1:{}", url.port().expect("a port"))
 }
 
-/// Where the packages of the proxies are.
-pub fn unpacked() -> PathBuf {
+/// Returns the folder with HAProxy and MySQL Router, if they were fetched.
+pub fn unpacked() -> Option<PathBuf> {
     let program = std::env::current_exe().expect("a path");
-    let folder = program.ancestors().map(|target| target.join("proxies")).find(|folder| folder.join("bin").exists());
-    folder.expect("HAProxy and MySQL Router: run `tests/run --full` once, which fetches them")
+    program.ancestors().map(|target| target.join("proxies")).find(|folder| folder.join("bin").exists())
 }

@@ -18,8 +18,8 @@ use testkit::world::*;
 use crate::{proxies::*, report::assert_found};
 
 /// Its configuration besides what every one needs: of `[routing]`, and other sections.
-fn router(routing: &str, others: &str) -> Proxy {
-    let (upstream, unpacked) = (upstream(), unpacked());
+fn router(routing: &str, others: &str) -> Option<Proxy> {
+    let (upstream, unpacked) = (upstream(), unpacked()?);
     Proxy::start("mysqlrouter", |port, folder| {
         let (folder, unpacked) = (folder.display(), unpacked.display());
         format!(
@@ -37,7 +37,8 @@ fn mysql_router_is_recognized_by_its_connection_attributes() {
     if !is_mysql() {
         return skip("MySQL");
     }
-    let report = server_report(&mut router("", "").connect()).unwrap();
+    let Some(router) = router("", "") else { return skip_without("MySQL Router") };
+    let report = server_report(&mut router.connect()).unwrap();
     assert_found(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
 }
 
@@ -47,7 +48,8 @@ fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_
     if !is_mysql() {
         return skip("MySQL");
     }
-    let (router, name) = (router("", ""), fresh("fraction"));
+    let Some(router) = router("", "") else { return skip_without("MySQL Router") };
+    let name = fresh("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
     let outcome = wait(Duration::from_millis(300));
@@ -63,7 +65,10 @@ fn behind_a_mysql_router_that_shares_sessions_a_section_has_one_of_its_own() {
         return skip("MySQL");
     }
     let pool = "[connection_pool]\nmax_idle_server_connections=8\n";
-    let (router, name) = (router("connection_sharing=1\nconnection_sharing_delay=0", pool), fresh("shared"));
+    let Some(router) = router("connection_sharing=1\nconnection_sharing_delay=0", pool) else {
+        return skip_without("MySQL Router");
+    };
+    let name = fresh("shared");
     let inside = AtomicU32::new(0);
     let sections = || {
         let mut conn = router.connect();
@@ -99,7 +104,8 @@ fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_hold
     }
     const IDLE: Duration = Duration::from_secs(2);
     let pool = format!("[connection_pool]\nmax_idle_server_connections=8\nidle_timeout={}\n", IDLE.as_secs());
-    let (router, name) = (router("", &pool), fresh("pooled"));
+    let Some(router) = router("", &pool) else { return skip_without("MySQL Router") };
+    let name = fresh("pooled");
     let mut conn = router.connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let closed = Instant::now();

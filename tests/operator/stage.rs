@@ -15,16 +15,26 @@ use test_server::Server;
 
 use testkit::{backend::DbConnection, clusters::start, world::*};
 
-/// A connection to the shared server, which lists its locks: MariaDB by its plugin.
-pub fn operator() -> DbConnection {
-    static PREPARED: OnceLock<()> = OnceLock::new();
-    PREPARED.get_or_init(|| {
+/// Makes the shared server list its locks. Returns whether it is a MariaDB without its plugin, which then uses the Performance Schema.
+pub fn lacks_plugin() -> bool {
+    static LACKS_PLUGIN: OnceLock<bool> = OnceLock::new();
+    *LACKS_PLUGIN.get_or_init(|| {
         assert!(server().pid().is_some(), "unset DATABASE_URL: these tests make accounts and install a plugin");
-        if !is_mysql() {
-            let install = "INSTALL PLUGIN IF NOT EXISTS metadata_lock_info SONAME 'metadata_lock_info'";
-            connect().batch_execute(install).expect("the plugin that `tests/setup.sh` fetched");
+        let lacks_plugin = !is_mysql() && connect().batch_execute("INSTALL SONAME 'metadata_lock_info'").is_err();
+        if lacks_plugin {
+            connect().batch_execute(INSTRUMENT_ON).expect("the Performance Schema");
         }
-    });
+        lacks_plugin
+    })
+}
+
+pub const PLUGIN: &str = "MariaDB's plugin metadata_lock_info";
+const INSTRUMENT_ON: &str =
+    "UPDATE performance_schema.setup_instruments SET ENABLED = 'YES' WHERE NAME = 'wait/lock/metadata/sql/mdl'";
+
+/// A connection to the shared server, which lists its locks.
+pub fn operator() -> DbConnection {
+    lacks_plugin();
     connect()
 }
 

@@ -16,6 +16,9 @@ use crate::stage::*;
 /// Each in turn, since each is of the whole server.
 #[test]
 fn what_is_switched_off_is_reported_with_the_statement_that_switches_it_on() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     let server = start(&[]);
     let mut conn = connect_to(&server);
     let name = LockName::new(fresh("unlisted")).unwrap();
@@ -51,6 +54,9 @@ fn a_server_without_performance_schema_has_an_error_of_its_own() {
 /// Documented at `named_locks`.
 #[test]
 fn a_lock_that_was_taken_before_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
+    if lacks_plugin() {
+        return skip_without(PLUGIN);
+    }
     const INSTRUMENT: &str =
         "UPDATE performance_schema.setup_instruments SET ENABLED = @on WHERE NAME = 'wait/lock/metadata/sql/mdl'";
     let server = start(&[]);

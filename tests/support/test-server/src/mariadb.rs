@@ -19,7 +19,7 @@ fn installed(setting: &Setting<'_>) -> io::Result<Recipe> {
     let find = |name| {
         let program = programs::find(name).map(|program| vec![program.to_string_lossy().into_owned()]);
         program.ok_or_else(|| {
-            not_found(format!("no `{name}` here: run `tests/run` once, or install the packages mariadb-server-core and mariadb-client-core"))
+            not_found(format!("the tests need a MariaDB server, and there is no `{name}` here: run `tests/run` once, or install the packages mariadb-server-core and mariadb-client-core"))
         })
     };
     let install = vec!["--auth-root-authentication-method=normal".into(), "--skip-test-db".into()];

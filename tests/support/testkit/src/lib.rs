@@ -7,6 +7,7 @@ pub mod database;
 pub mod failing;
 pub mod formats;
 pub mod ignoring;
+pub mod interpreters;
 pub mod logged;
 #[cfg(feature = "async")]
 pub mod nonblocking;

@@ -40,6 +40,11 @@ pub fn skip(needs: &str) {
     io::stderr().write_all(format!("SKIPPED: needs {needs}\n").as_bytes()).expect("standard error");
 }
 
+/// Like [`skip`], for a test that needs a program which is not installed. `tests/run --full` counts that as a failure.
+pub fn skip_without(program: &str) {
+    skip(&format!("{program}, which `tests/run --full` installs"));
+}
+
 pub fn is_mysql() -> bool {
     !server().product().is_mariadb()
 }

@@ -1,0 +1,22 @@
+//! The interpreters of clients in other languages. Each is `None` unless it is installed with its MySQL driver.
+
+use std::{env, path::PathBuf, process::Command};
+
+/// With the packages of `tests/interop/requirements.txt`.
+pub fn python() -> Option<PathBuf> {
+    let test = env::current_exe().expect("a path");
+    let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");
+    if_it_runs(target.join("interop/bin/python"), ["-c", "import pymysql"])
+}
+
+pub fn php() -> Option<PathBuf> {
+    if_it_runs("php".into(), ["--ri", "mysqli"])
+}
+
+pub fn ruby() -> Option<PathBuf> {
+    if_it_runs("ruby".into(), ["-e", "require 'mysql2'"])
+}
+
+fn if_it_runs(program: PathBuf, arguments: [&str; 2]) -> Option<PathBuf> {
+    Command::new(&program).args(arguments).output().is_ok_and(|output| output.status.success()).then_some(program)
+}
