@@ -11,16 +11,20 @@ step() {
 check() {
     local server workspace=(--workspace)
     # What these draw in takes minutes to build.
-    [ -n "$all_checks" ] || workspace+=(--exclude={async-only,'*-model'})
+    [ -n "$all_checks$ci" ] || workspace+=(--exclude={async-only,'*-model'})
     # The suites that already run keep their priority.
     renice -n 10 $$ >/dev/null
+    step "the names in suites.sh" names_select_tests
     step "formatting" cargo fmt --all --check
     step "lints" cargo clippy "${workspace[@]}" --all-targets --all-features -- -D warnings
     step "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --all-features
     step "unit tests" cargo test "${packages[@]}" --lib --bins --all-features
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
-    [ ${#releases[@]} -eq 0 ] || for server in "${servers[@]}" "${other_servers[@]}"; do facts_with_newer_client_on "$server"; done
-    [ -z "$all_checks" ] || check_the_rest
+    [ -n "$all_checks$ci" ] || return 0
+    step "floors: formatting" rustfmt --check --edition 2024 tests/compat/floors/{shop/src,async/examples}/*.rs
+    step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
+    if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
+    if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi
 }
 
 # What servers do, and the client library with them, once more with that of MariaDB 11.8.
@@ -39,19 +43,16 @@ facts_with_newer_client_on() {
 }
 
 check_the_rest() {
+    local features server
     for features in "" async bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum cli; do
         step "the crate with ${features:-no features}" cargo clippy --no-default-features --features "$features" -- -D warnings
     done
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
-    step "floors: formatting" rustfmt --check --edition 2024 tests/compat/floors/{shop/src,async/examples}/*.rs
-    step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
     step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
     for server in "${servers[@]}"; do
         step "recipes on $server" env "TEST_SERVER=$server" cargo test --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$target/recipes"
     done
-    if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
-    if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi
     step "model of the queue" cargo test --package queue-model
     step "model of permits" cargo test --package permit-model
     step "model of the quorum" cargo test --release --package quorum-model

@@ -3,20 +3,21 @@
 # from the last commit. To be sourced by tests/run.
 
 test_floors() {
-    local server floors=$target/floors
+    local server floors=$target/floors shop_suites=(behaviour fence job migration operator) async_suites=(nonblocking job migration)
+    [ -z "$ci" ] || shop_suites=("${ci_floor_suites[@]}") async_suites=(nonblocking)
     pkg-config --exists sqlite3 || install_packages "SQLite, for an application with two backends" libsqlite3-dev
     rm -rf "$floors"/{async,clone,shop} && mkdir -p "$floors"
     cp -R tests/compat/floors/{async,shop} "$floors" && ln -s "$PWD" "$floors/clone"
 
     step "the crate is added without changing a locked package" add_to_shop
-    test_in shop "" behaviour fence job migration operator
+    test_in shop "" "${shop_suites[@]}"
     step "the suites have run on the application's packages" keeps_locked_packages
-    step "floors: lints" cargo clippy --manifest-path "$floors/shop/Cargo.toml" --target-dir "$floors" -- -D warnings
+    [ -n "$ci" ] || step "floors: lints" cargo clippy --manifest-path "$floors/shop/Cargo.toml" --target-dir "$floors" -- -D warnings
     step "an existing application on SQLite" sells_down_to 41 1 :memory:
     for server in "${servers[@]}"; do step "three instances of an existing application on $server" run_shop_on "$server"; done
 
     cargo add --quiet --manifest-path "$floors/async/Cargo.toml" diesel-named-lock --git "file://$PWD" --features bb8,deadpool,migrations
-    test_in async async,testkit/async nonblocking job migration
+    test_in async async,testkit/async "${async_suites[@]}"
     step "the compiler's hints" check_hints
 }
 
@@ -37,9 +38,11 @@ test_in() {
     local server application=$1 packages=(--manifest-path "$floors/$1/Cargo.toml" --target-dir "$floors") feature_options=(--features "$2")
     cat tests/compat/floors/suites.toml >>"$floors/$1/Cargo.toml"
     build "${@:3}"
-    for server in "${servers[@]}"; do plan "$server" "${expensive_tests[*]/#/--skip }" "${built[@]}"; done
-    start_suites
-    finish_suites
+    for server in "${servers[@]}"; do
+        # What differs between versions of Diesel is the same on MySQL.
+        [[ -n $ci && $server == mysql ]] || plan "$server" "${expensive_tests[*]/#/--skip }" "${built[@]}"
+    done
+    run_suites
 }
 
 run_shop_on() (

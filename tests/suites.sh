@@ -11,6 +11,22 @@ private_server_tests=(
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
 expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit)
+slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
+
+# With --ci, each other axis runs only what can differ on it. --release runs the rest, too.
+# Another server release may reject our SQL, or wait, fail and list locks differently. These modules send each feature's statements. The
+# others test what the client does with the results.
+ci_release_tests=(
+    "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::" "cli outages::" "fence tokens:: checks::"
+    "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
+    "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
+)
+# A backend binds values, reads rows and maps errors, in both drivers. Jobs add times, and migrations have functions of their own for it.
+ci_backend_suites=(behaviour nonblocking job migration)
+# A client library differs in what follows a failed or interrupted statement, and in batches.
+ci_client_suites=(behaviour migration)
+# The crate uses Diesel's inner state (behaviour) and its harness (migration), and old versions misread times (job).
+ci_floor_suites=(behaviour job migration)
 
 # Always named together: with others, Cargo would build their dependencies once more, with other features.
 packages=(--package diesel-named-lock --package test-server)
@@ -35,17 +51,22 @@ build() {
 plan() {
     local server=$1 options=$2 title="the given server" suite
     if [ "$server" != given ]; then
-        title=$("$target/debug/test-server" "$server") || fail "the server $server doesn't start"
+        [ -s "$logs/$server.version" ] || "$target/debug/test-server" "$server" >"$logs/$server.version" || fail "the server $server doesn't start"
         # Its first line begins with the product and the version.
+        title=$(<"$logs/$server.version")
         title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}
     fi
     for suite in "${@:3}"; do [ -z "$suite" ] || planned+=("$server|$title|$suite|$options"); done
 }
 
 plan_on_release() {
-    local options=${expensive_tests[*]/#/--skip }
+    local tests options=${expensive_tests[*]/#/--skip }
     # On MySQL 5.7, a killed session may hang if a client connects at that moment. So nothing may connect beside a KILL.
     [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip group_confirmation::"
+    if [ -n "$ci" ]; then
+        for tests in "${ci_release_tests[@]}"; do plan "$1" "$options ${tests#* }" "${tests%% *}"; done
+        return
+    fi
     plan "$1" "$options" "${feature_suites[@]:1}"
     # Most other tests of the quorum start three servers each.
     plan "$1" "$options costs:: home::a_section home::a_guard" quorum
@@ -56,6 +77,11 @@ plan_on_url() {
     plan given "${private_server_tests[*]/#/--skip } ${expensive_tests[*]/#/--skip }" "${portable_suites[@]}"
     # The suites share this server, and its limit of connections.
     workers=1 cores=1
+}
+
+run_suites() {
+    start_suites
+    finish_suites
 }
 
 start_suites() {
@@ -114,4 +140,13 @@ failures() {
         /^(stack backtrace:|note: )/ { reads = 0 }
         /panicked at |^Error: / { reads = listed }
         reads && NF { message[++size] = $0 }'
+}
+
+# After a test is renamed, a name in this file would silently select nothing.
+names_select_tests() {
+    local tests name
+    tests=$(while read -r _ program; do "$program" --list; done <"$logs/programs") || return
+    for name in "${private_server_tests[@]}" "${expensive_tests[@]}" ${ci_release_tests[*]#* }; do
+        [[ $tests == *"$name"* ]] || { echo "no test has the name $name" && return 1; }
+    done
 }
