@@ -8,10 +8,10 @@ use thiserror::Error as ThisError;
 #[cfg_attr(not(feature = "async"), expect(dead_code))]
 pub(crate) enum OutOfSync {
     #[error(
-        "connection gave the answer to an earlier statement: a future that used it was probably dropped inside the section"
+        "the connection returned the response to an earlier statement: a future that used it was probably dropped inside the section"
     )]
     OtherAnswer,
-    #[error("server did not answer within {seconds} s")]
+    #[error("the server did not respond within {seconds} s")]
     Silent { seconds: u64 },
 }
 

@@ -208,8 +208,8 @@ pub enum NamedLockError {
     /// * With libmysqlclient, the closure called a stored procedure that returns rows by `execute`. No statement reaches the server after
     ///   that, not even a `KILL`. The session holds the lock until its connection is dropped, which a pool does at once.
     #[error(
-        "named lock `{name}` was lost by connection {connection_id}: the section ran, but perhaps not alone; \
-         check what it wrote before you run it again{}",
+        "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
+         meanwhile; check what it wrote before you run it again{}",
         idle_job(*.idle_limit)
     )]
     #[non_exhaustive]
@@ -228,7 +228,8 @@ pub enum NamedLockError {
     /// The closure replaced the connection that held the lock by another one. If the replaced session still held the lock, it was
     /// killed.
     #[error(
-        "closure under named lock `{name}` replaced its connection: {expected} held the lock, {found} came back; {}; \
+        "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
+         this is connection {found}; {}; \
          don't swap or replace the connection inside the closure",
         stray(*.expected, *.ended, .source.is_some())
     )]
@@ -248,14 +249,14 @@ pub enum NamedLockError {
         source: Option<Diesel>,
     },
 
-    /// The connection can't be used: Diesel's transaction manager is in error, or the server is gone. The closure has not run. Drop
+    /// The connection can't be used: it was lost, or discarded after an earlier error or cancellation. The closure has not run. Drop
     /// the connection (a pool closes it at check-in) and use another one. If the session was killed while it waited, it may still be
     /// granted the lock for some milliseconds, until the server notices.
     ///
     /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have held the lock.
     #[error(
-        "connection for a section on named lock `{name}` is broken: the server is gone, or Diesel's transaction manager is in \
-         error; drop the connection and use another one"
+        "connection for a section on named lock `{name}` is broken: it was lost, or discarded after an earlier error or \
+         cancellation; use another connection"
     )]
     #[non_exhaustive]
     Broken {

@@ -37,12 +37,12 @@ fn in_parts(parts: &[(Duration, &str)]) -> String {
 pub(crate) fn already_held(name: &LockName, connection_id: Option<ConnectionId>) -> String {
     match connection_id {
         Some(id) => format!(
-            "named lock `{name}` is already held by this same connection, {id}: use another name in the inner section, or \
+            "named lock `{name}` is already held by this connection ({id}): use another name in the inner section, or \
              make it `reentrant()` if it needs no more than the outer one holds (a shared lock is not upgraded); if there is \
-             no outer section, a `GET_LOCK` by hand was not released"
+             no outer section, a raw `GET_LOCK` was never released"
         ),
         None => format!(
-            "named lock `{name}` is already held or waited for by this very thread, in an outer section: use another name in \
+            "named lock `{name}` is already held or waited for by this thread, in an outer section: use another name in \
              the inner section, or run it `reentrant()` on the connection that the outer closure got"
         ),
     }
@@ -57,7 +57,7 @@ pub(crate) fn idle_job(idle_limit: Option<Duration>) -> String {
 pub(crate) fn stray(expected: ConnectionId, ended: bool, failed: bool) -> String {
     match (ended, failed) {
         (true, _) => format!("connection {expected} was killed"),
-        (false, false) => format!("connection {expected} was not seen to hold the lock any more"),
+        (false, false) => format!("connection {expected} no longer seems to hold the lock"),
         (false, true) => format!("connection {expected} COULD NOT BE KILLED and still holds the lock"),
     }
 }

@@ -44,8 +44,7 @@ pub enum FenceError {
 
     /// The lock is held, but no token could be issued. A token may have been spent.
     #[error(
-        "no fencing token for named lock `{name}`: {source}; try again, unless this account lacks the right to insert \
-         into `named_lock_fences` and to update it"
+        "no fencing token for named lock `{name}`: {source}; try again, unless this account lacks `SELECT`, `INSERT` or `UPDATE` on `named_lock_fences`"
     )]
     #[non_exhaustive]
     NoToken {
@@ -90,7 +89,7 @@ pub enum FenceError {
 
     /// Another holder has had the lock since. What was read under this token may be outdated. Write nothing.
     #[error(
-        "fencing token {token} of named lock `{name}` is stale, {current} has been issued since: this holder has lost \
+        "fencing token {token} of named lock `{name}` is stale, because {current} has been issued since: this holder has lost \
          its lock and must not write; acquire the lock again and start over"
     )]
     #[non_exhaustive]
@@ -106,8 +105,7 @@ pub enum FenceError {
     /// This database has not issued such a token. The token is of another lock or another database, or tokens were lost here, for
     /// example because an old backup was restored. Write nothing.
     #[error(
-        "fencing token {token} of named lock `{name}` was never issued in this database (the newest: {}): check \
-         whether it is of another lock or database, or whether an old backup was restored",
+        "fencing token {token} of named lock `{name}` was never issued in this database (the newest: {}): check whether it belongs to another lock or database, or whether an old backup was restored",
         .current.map_or("none".to_owned(), |current| current.to_string())
     )]
     #[non_exhaustive]

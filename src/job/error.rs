@@ -20,7 +20,7 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 /// | the closure has… | variants |
 /// |---|---|
 /// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
-/// | **run**, and its end is not in the ledger | [`NotRecorded`](Self::NotRecorded) |
+/// | **run**, and could not record the run's result | [`NotRecorded`](Self::NotRecorded) |
 /// | as the error itself says | [`Lock`](Self::Lock) |
 ///
 /// For code that returns Diesel's error, it is put into a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), as
@@ -166,7 +166,7 @@ pub enum JobError {
     /// Only a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or [`lock_per_key`](super::SingletonJob::lock_per_key)
     /// returns it. Others return [`Busy`](super::JobOutcome::Busy).
     #[error(
-        "job `{job}` has not run for key {:?}: its lock is in use for other work{}; try again, wait longer, or use a lock per key \
+        "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",
         excerpt(.key),
         held_by(.holder)

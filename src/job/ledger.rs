@@ -131,7 +131,7 @@ pub(super) fn host() -> String {
 
 /// MariaDB may treat an empty text as NULL, and NULL means success.
 pub(super) fn storable_error(error: &str) -> &str {
-    if error.is_empty() { "an error without a text" } else { shortened(error, ERROR_CHARS) }
+    if error.is_empty() { "an error without a message" } else { shortened(error, ERROR_CHARS) }
 }
 
 /// Returns at most `chars` characters of `text`.

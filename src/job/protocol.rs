@@ -273,7 +273,7 @@ impl SingletonJob {
     pub(super) async fn fail<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
         let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
         if let Err(error) = &recorded {
-            warn!(target: TARGET, "job `{}`: its end is not in the ledger: {error}", self.name());
+            warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name());
         }
         let JobRun { key, attempt, .. } = &started.run;
         if self.policy.is_last(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
@@ -297,7 +297,7 @@ impl SingletonJob {
         if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
             && let Err(failed) = ledger::update::<D, C>(conn, &sql::end_in_job_row(rows.job, &lock, error)).await
         {
-            warn!(target: TARGET, "job `{}`: the end of a key is missing from the job's status: {}", rows.job, failed.error);
+            warn!(target: TARGET, "job `{}`: could not copy the key's result to the job's status: {}", rows.job, failed.error);
         }
         Ok(())
     }
@@ -368,5 +368,5 @@ fn text(error: &impl Display) -> String {
 pub(super) fn text_of_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
-    format!("panicked: {}", text.unwrap_or("with a value that is no text"))
+    format!("panicked: {}", text.unwrap_or("with a payload that is not a string"))
 }

@@ -24,6 +24,6 @@ where
         let micros = i64::from_sql(value)?;
         let distance = Duration::from_micros(micros.unsigned_abs());
         let instant = if micros < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) };
-        Ok(Self(instant.ok_or("a time that this operating system can't hold")?))
+        Ok(Self(instant.ok_or("a time outside the range of this operating system")?))
     }
 }

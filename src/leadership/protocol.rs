@@ -35,7 +35,7 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) fn unanswered(limit: Duration) -> CampaignError {
-    CampaignError::NoConnection(format!("the server or the pool did not answer within {limit:.0?}").into())
+    CampaignError::NoConnection(format!("the server or the pool did not respond within {limit:.0?}").into())
 }
 
 /// The steps of a campaign that differ: one side limits their time with a thread, the other with a timer.
@@ -161,7 +161,7 @@ impl Election {
         #[cfg(feature = "fence")]
         let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
             Err(error @ FenceError::NoTable { .. }) => {
-                debug!(target: TARGET, "leads without a term: {error}");
+                debug!(target: TARGET, "elected leader without a fencing token: {error}");
                 None
             }
             token => Some(token.map_err(CampaignError::NoTerm)?),
@@ -181,11 +181,11 @@ impl Election {
         if !is_writable {
             warn!(
                 target: TARGET, connection;
-                "leads by named lock `{}` on a read-only server, and another process may lead on the primary: \
+                "elected leader for named lock `{}` on a read-only server, so another process may lead on the primary: \
                  call `require_writable()` to lead only there", self.name()
             );
         }
-        debug!(target: TARGET, connection; "leads by named lock `{}` on connection {connection}", self.name());
+        debug!(target: TARGET, connection; "elected leader for named lock `{}` on connection {connection}", self.name());
         Ok((
             watched,
             Term {

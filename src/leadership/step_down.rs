@@ -32,7 +32,7 @@ pub(crate) fn warn_of_late(name: &LockName, connection: ConnectionId, lost_for: 
         let connection = connection.get();
         warn!(
             target: TARGET, lost_for:?, connection;
-            "the leader by named lock `{name}` on connection {connection} continued for {lost_for:.3?} after the loss of the lock was noticed"
+            "the leader for named lock `{name}` on connection {connection} continued for {lost_for:.3?} after the loss of the lock was noticed"
         );
     }
 }

@@ -144,9 +144,11 @@ impl Watch {
                 self.heard(sent);
                 return true;
             }
-            Ok(true) => warn!(target: TARGET, "{}: a ping was answered too late, and the lock counts as lost", self.of),
+            Ok(true) => {
+                warn!(target: TARGET, "{}: the response to a ping came too late, so the lock counts as lost", self.of)
+            }
             Ok(false) => warn!(target: TARGET, "{}: a ping found that the lock is not held any more", self.of),
-            Err(error) => warn!(target: TARGET, "{}: a ping failed, and the lock counts as lost: {error}", self.of),
+            Err(error) => warn!(target: TARGET, "{}: a ping failed, so the lock counts as lost: {error}", self.of),
         }
         false
     }

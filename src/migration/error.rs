@@ -37,7 +37,9 @@ pub enum MigrationError {
 
     /// It could not be found out which migrations are pending, for example because `KILL QUERY` struck a query of the harness. Nothing has
     /// run.
-    #[error("no migration was run or reverted, because the plan could not be made: {source}")]
+    #[error(
+        "no migration was run or reverted, because the pending and applied migrations could not be determined: {source}"
+    )]
     #[non_exhaustive]
     Unplanned {
         /// The error of the server, of the source of the migrations, or of the harness.
@@ -50,7 +52,7 @@ pub enum MigrationError {
     /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has killed the session,
     /// whose state is unknown. Use a new connection.
     #[error(
-        "migration {name} failed to {step} (version {version}; done before it: {}), and a part of it may be in place: \
+        "migration {name} failed to {step} (version {version}; completed before it: {}), and may be partly applied: \
          {} on a new connection; the cause: {source}",
         listed(.done),
         advice(.version, .source.as_ref())
@@ -70,7 +72,7 @@ pub enum MigrationError {
     },
 
     /// Everything succeeded, but at the end the server did not confirm that this session still held the lock.
-    #[error("migrations done ({}), but perhaps not alone: {source}", listed(.done))]
+    #[error("the migrations have finished ({}), but another process may have migrated meanwhile: {source}", listed(.done))]
     #[non_exhaustive]
     Lost {
         /// What this call ran or reverted, in this order.

@@ -17,7 +17,7 @@ use crate::{
 /// Kills the session that holds the named lock, and returns its description. Returns `None` if no session was killed: none held the lock, or
 /// its holder released it first.
 ///
-/// **For an operator, and dangerous.** The holder's program is not asked. Its open transaction is rolled back, and its other named
+/// **For an operator, and dangerous.** The holder's program is not notified. Its open transaction is rolled back, and its other named
 /// locks are freed, too. The next waiter gets the lock at once, while the closure of the broken section may still run. That closure
 /// learns only from its next statement, or at its end by [`NamedLockError::Lost`](crate::NamedLockError::Lost), that it is no longer
 /// alone. Stop the program first, if you can.

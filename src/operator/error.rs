@@ -47,7 +47,7 @@ pub enum OperatorError {
 
     /// The connection that was to break the lock holds the lock itself. Nothing was done.
     #[error(
-        "named lock `{name}` is held by this same connection, {connection_id}: end its section instead of breaking the lock"
+        "named lock `{name}` is held by this connection ({connection_id}): end its section instead of breaking the lock"
     )]
     #[non_exhaustive]
     HeldHere {

@@ -140,7 +140,8 @@ impl fmt::Display for GroupedLocks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let locks = self.locks.iter().map(ToString::to_string);
         let families = self.families.iter().map(ToString::to_string);
-        let waiters = self.unassigned_waiters.iter().map(|waiter| format!("some named lock: awaited by {waiter}"));
+        let waiters =
+            self.unassigned_waiters.iter().map(|waiter| format!("an unknown named lock: awaited by {waiter}"));
         let lines: Vec<_> = locks.chain(families).chain(waiters).collect();
         match lines.as_slice() {
             [] => f.write_str("no named lock is held"),

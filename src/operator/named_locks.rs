@@ -111,7 +111,7 @@ mod tests {
             "  awaited by connection 2",
             "  awaited by connection 3",
             "`shop:import`: between two holders",
-            "some named lock: awaited by connection 4",
+            "an unknown named lock: awaited by connection 4",
         ];
         assert_eq!(seen.to_string(), expected.join("\n"));
     }

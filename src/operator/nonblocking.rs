@@ -137,7 +137,7 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
 ///
 /// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. Nothing was done.
 /// * Returns [`OperatorError::Denied`], after a second, if this account may not kill the session.
-/// * Returns [`OperatorError::Database`] if the session still holds the lock ten seconds after its `KILL`. It may be rolling back. Try again.
+/// * Returns [`OperatorError::Database`] if the session still still holds the lock ten seconds after `KILL`. It may be rolling back. Try again.
 pub fn break_lock<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,

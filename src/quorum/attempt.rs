@@ -175,7 +175,7 @@ where
                 other => {
                     let reason = match other {
                         Some(Reply::Failed(NodeState::Failed(reason))) => reason,
-                        _ => "no answer in time".to_owned(),
+                        _ => "no response in time".to_owned(),
                     };
                     self.common.members.lose_node(node, reason);
                     // Perhaps it is back before the end. Its thread is not, if a hook of the application has panicked.

@@ -68,8 +68,8 @@ pub enum QuorumError {
     ///
     /// Also returned by [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) if the lock is lost already.
     #[error(
-        "named lock `{name}` was not held to the end on enough of its nodes{}{}: the section ran, but perhaps not alone; check \
-         what it wrote before you run it again",
+        "named lock `{name}` was not held to the end on enough of its nodes{}{}: the closure has run, but another session may have held the lock \
+         meanwhile; check what it wrote before you run it again",
         among(.required),
         of(.nodes)
     )]
@@ -160,7 +160,7 @@ impl fmt::Display for NodeReport {
             NodeState::Free => write!(f, "free"),
             NodeState::Confirmed => write!(f, "held to the end"),
             NodeState::Failed(reason) => write!(f, "failed ({reason})"),
-            NodeState::Silent => write!(f, "gave no answer in time"),
+            NodeState::Silent => write!(f, "did not respond in time"),
             NodeState::Held => write!(f, "held"),
             NodeState::NotAsked => write!(f, "not asked"),
         }
@@ -201,16 +201,16 @@ pub(super) fn no_longer_held(connection_id: ConnectionId) -> String {
 #[non_exhaustive]
 pub enum InvalidQuorum {
     /// Too few nodes, or too many.
-    #[error("invalid number of nodes {0}: must be from 3 to 64, since of two nodes neither may fail")]
+    #[error("invalid number of nodes {0}: must be from 3 to 64, because a quorum of two survives no failure")]
     NodeCount(usize),
     /// Two nodes have the same name.
     #[error("two nodes of the quorum have the name `{}`: give each node its own", excerpt(.0))]
     SameName(String),
     /// There is no node of the name that was given to `home` or `required_home`.
-    #[error("no node of the quorum has the name `{}` of the home: use the name of a node", excerpt(.0))]
+    #[error("the home `{}` is not a node of the quorum: use the name of a node", excerpt(.0))]
     UnknownHome(String),
     /// The time for an answer is zero or too long.
-    #[error("invalid time for an answer {0:?}: must be from 1 millisecond to 1 hour")]
+    #[error("invalid `answer_within` {0:?}: must be from 1 millisecond to 1 hour")]
     AnswerWithin(Duration),
     /// The lock is one over several names, a permit, shared, or reentrant.
     #[error("lock `{0}` can't be held by a quorum: use a `NamedLock` with one name, without `reentrant()`")]

@@ -65,7 +65,7 @@ where
     fn link(&mut self, index: usize) -> Result<(), NodeState> {
         let linked = &mut self.nodes[index];
         let link = Link::to(linked.node.clone(), index, self.common.clone());
-        let link = link.map_err(|error| NodeState::Failed(format!("no thread for it: {error}")))?;
+        let link = link.map_err(|error| NodeState::Failed(format!("could not start a thread: {error}")))?;
         self.common.members.listen_to(index, Some(link.slot()));
         linked.link = Some(link);
         Ok(())

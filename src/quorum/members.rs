@@ -167,7 +167,7 @@ impl Members {
 
     /// Why a node that is no member any more was lost.
     pub(super) fn reason(&self, node: usize) -> String {
-        self.lock().reasons[node].clone().unwrap_or_else(|| "no answer for too long".to_owned())
+        self.lock().reasons[node].clone().unwrap_or_else(|| "no response for too long".to_owned())
     }
 
     /// Those that are not lost.

@@ -76,7 +76,7 @@ where
                 Err(why)
             }
             None if strays < MOST_STRAYS => Ok(()),
-            None => Err(NodeState::Failed(format!("{strays} threads still wait for it"))),
+            None => Err(NodeState::Failed(format!("{strays} earlier requests still hang"))),
         }
     }
 
@@ -140,7 +140,7 @@ where
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
-            warn!(target: TARGET, node = self.name.as_str(); "{report}, and is left out until it answers");
+            warn!(target: TARGET, node = self.name.as_str(); "{report}, and is left out until it responds");
         }
         self.probe();
     }
@@ -210,7 +210,7 @@ where
                 let was_down = health.down.take().is_some();
                 drop(health);
                 if was_down {
-                    warn!(target: TARGET, node = node.name.as_str(); "node `{}` answers again", node.name);
+                    warn!(target: TARGET, node = node.name.as_str(); "node `{}` responds again", node.name);
                 }
                 return;
             }
@@ -223,7 +223,7 @@ where
             health.probed = Some(self.began);
             drop(health);
             if is_news {
-                warn!(target: TARGET, node = node.name.as_str(); "node `{}` does not answer, and is left out", node.name);
+                warn!(target: TARGET, node = node.name.as_str(); "node `{}` does not respond, and is left out", node.name);
             }
             let pause = node.answer_within;
             drop(node);

@@ -242,7 +242,7 @@ where
         self.node.note_response();
         if let Some(before) = self.node.moved_from(&found.place) {
             return failed(format!(
-                "its pool leads to another server than before, {} instead of {}; start the program again if that is right",
+                "its pool now connects to server {} instead of {}; restart the program if that is intended",
                 found.place.0, before.0
             ));
         }

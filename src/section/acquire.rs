@@ -251,7 +251,10 @@ impl Hold {
     ) -> Result<(), NamedLockError> {
         if index > 0 && session != self.session {
             D::mark_broken(conn);
-            let text = format!("the connection was session {}, and is now {session}: is there a proxy?", self.session);
+            let text = format!(
+                "the session of this connection changed from {} to {session}, probably because of a proxy",
+                self.session
+            );
             let source = Error::QueryBuilderError(text.into());
             return Err(NamedLockError::Broken { name: self.name(index).clone(), source });
         }

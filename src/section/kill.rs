@@ -71,7 +71,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
             Ok(()) => Ok(()),
         };
     }
-    let stays = Box::new(format!("connection {session} holds the lock ten seconds after its `KILL`"));
+    let stays = Box::new(format!("connection {session} still holds the lock ten seconds after `KILL`"));
     killed.and(Err(Error::DatabaseError(DatabaseErrorKind::Unknown, stays)))
 }
 

@@ -46,14 +46,14 @@ pub(crate) fn hand_off_unclaimed(hold: &Hold, released: &Result<(), NamedLockErr
         Ok(()) => debug!(target: TARGET, connection; "released {names} on connection {connection}"),
         Err(error) => warn!(
             target: TARGET, connection;
-            "{names} on connection {connection}, kept and then not used: {error}{}", cause(error)
+            "{names} on connection {connection}, kept for a hand-off that no thread took: {error}{}", cause(error)
         ),
     }
 }
 
 /// The session was killed, unless its server is gone.
 pub(crate) fn gave_up(names: &Names, error: &NamedLockError) {
-    warn!(target: TARGET, "{names}: gave up a session that may have been granted the lock: {error}{}", cause(error));
+    warn!(target: TARGET, "{names}: killed the session, because it may have been granted the lock: {error}{}", cause(error));
 }
 
 /// What the error itself does not say.
@@ -66,7 +66,7 @@ pub(crate) fn dropped(hold: &Hold) {
     let (names, connection) = (hold.names(), hold.session().get());
     // Not known before the first answer.
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
-    warn!(target: TARGET, connection; "{names}: dropped before its release{on}, the session is killed");
+    warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");
 }
 
 pub(crate) const TARGET: &str = "diesel_named_lock";

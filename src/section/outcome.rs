@@ -9,7 +9,7 @@ use crate::error::NamedLockError;
 /// Returned by [`NamedLock::section`](crate::NamedLock::section), whose example shows its use.
 #[derive(Debug)]
 #[non_exhaustive]
-#[must_use = "a section whose `error` is `Some` was not what it promised to be"]
+#[must_use = "a section whose `error` is `Some` may not have been exclusive, or was rolled back"]
 pub struct Section<T> {
     /// The value that the closure returned, even if the lock was lost.
     pub value: T,

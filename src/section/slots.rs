@@ -301,7 +301,6 @@ fn warn_of_more(slots: &Slots, session: ConnectionId) {
     let (beyond, count, connection) = (&slots.beyond, slots.slots().len(), session.get());
     warn!(
         target: TARGET, connection;
-        "`{beyond}` is held by connection {connection}, although there are {count} permits: another program uses a larger \
-         number, and so many sections may run at once"
+        "`{beyond}` is held by connection {connection}, although there are {count} permits: another program uses a larger number, so more sections than that may run at once"
     );
 }

@@ -259,7 +259,7 @@ fn a_connection_to_another_server_swapped_in_kills_no_session_there() {
     });
     match outcome {
         Err(error @ NamedLockError::ConnectionSwapped { ended: false, source: None, .. }) => {
-            assert!(error.to_string().contains("was not seen to hold the lock any more"), "{error}");
+            assert!(error.to_string().contains("no longer seems to hold the lock"), "{error}");
         }
         other => panic!("{other:?}"),
     }

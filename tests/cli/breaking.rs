@@ -58,7 +58,7 @@ fn without_a_terminal_and_without_yes_it_is_refused() {
     let elsewhere = hold_elsewhere(&name);
     let refused = finish(tool(&["break", &name]));
     assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "`break` needs --yes");
+    assert_one_sentence(&refused.stderr, "run `break` with --yes");
     assert_eq!(holder(&name), Some(elsewhere.id));
 }
 

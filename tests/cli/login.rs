@@ -188,5 +188,5 @@ fn a_wrong_password_is_not_retried_and_never_silent() {
 fn the_url_limits_the_time_to_connect() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("mysql://root@{}?connect_timeout=1", silent.local_addr().unwrap());
-    assert_one_sentence(&finish(tool_at(&url, &["holder", "x"])).stderr, "no answer within 1s");
+    assert_one_sentence(&finish(tool_at(&url, &["holder", "x"])).stderr, "no response within 1s");
 }

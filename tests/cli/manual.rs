@@ -15,7 +15,7 @@ fn there_is_a_manual_page_of_each_command_with_its_exit_statuses() {
     }
     let page = finish(bare_tool(&["man"])).stdout;
     assert!(page.contains("Exit status") && page.contains("named\\-lock\\-run(1)"), "{page}");
-    assert!(finish(bare_tool(&["man", "run"])).stdout.contains(" 76  run, but perhaps not alone"));
+    assert!(finish(bare_tool(&["man", "run"])).stdout.contains(" 76  has run, but the lock was lost"));
     let refused = finish(bare_tool(&["man", "wrong"]));
     assert_eq!(refused.status, 64);
     assert_one_sentence(&refused.stderr, "there is no command `wrong`");

@@ -91,7 +91,7 @@ fn an_argument_that_may_be_a_url_is_refused_and_not_repeated() {
         ] {
             let refused = finish(bare_tool(arguments));
             assert_eq!(refused.status, 64, "{arguments:?}");
-            assert_one_sentence(&refused.stderr, "comes after --url");
+            assert_one_sentence(&refused.stderr, "URL with --url");
             assert!(!refused.stderr.contains("topsecret"), "{}", refused.stderr);
         }
         assert_eq!(finish(bare_tool(&["doctor", url])).status, 3);

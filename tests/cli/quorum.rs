@@ -41,7 +41,7 @@ fn it_says_who_holds_the_lock_on_each_node_and_whether_a_majority_does() {
     drop(there);
     testkit::world::wait_until("the lock to be free there", || {
         let partly = finish(quorum(&name, [here, other_server().url(), REFUSING]));
-        partly.status == 69 && partly.stderr.contains("too few nodes have answered")
+        partly.status == 69 && partly.stderr.contains("too few nodes have responded")
     });
 }
 
@@ -105,8 +105,8 @@ fn nodes_that_are_wrong_are_refused_and_no_password_is_shown() {
     let none = finish(bare_tool(&["quorum", "x"]));
     assert_eq!(none.status, 64, "{}", none.stderr);
     for (nodes, why) in [
-        (vec![secret], "a node is its name"),
-        (vec!["mysql://app:hidden@localhost/?unix_socket=/x"; 3], "a node is its name"),
+        (vec![secret], "give each node as NAME=URL"),
+        (vec!["mysql://app:hidden@localhost/?unix_socket=/x"; 3], "give each node as NAME=URL"),
         (vec![&*format!("a={secret}"), &*format!("b={secret}")], "three nodes or more, not 2"),
         (vec!["a=http://app:hidden@host", "b=x", "c=x"], "is not valid"),
         (vec!["a=mysql://x", "b=mysql://y", "a=mysql://z"], "two nodes have the name `a`"),

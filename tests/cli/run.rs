@@ -190,7 +190,7 @@ fn a_server_that_goes_silent_does_not_prolong_the_wait_for_ever() {
     proxy.silence();
     let ended = program.finish();
     assert_eq!(ended.status, 69);
-    assert_one_sentence(&ended.stderr, "the server does not answer");
+    assert_one_sentence(&ended.stderr, "the server does not respond");
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn the_loss_is_told_at_once_also_if_the_server_has_ended() {
     let mut program = start("gone", &script);
     program.stdout.wait_for("ready\n");
     drop(server);
-    program.stderr.wait_for("THE LOCK IS LOST: the command continues, perhaps not alone");
+    program.stderr.wait_for("THE LOCK IS LOST: the command continues, and may overlap with another run");
     program.close_input();
     assert_eq!(program.status(), 76);
 }

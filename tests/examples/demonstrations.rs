@@ -34,7 +34,7 @@ fn leader_shows_that_no_two_leaders_write_in_turns() {
     for event in ["killed (kill -9)", "stopped (SIGSTOP)", "told to resign"] {
         assert!(program.stdout.to_string().contains(event), "{}", program.stdout);
     }
-    program.stdout.wait_for("is stale, 3 has been issued since");
+    program.stdout.wait_for("is stale, because 3 has been issued since");
     program.stdout.wait_for("yes: never did two leaders write in turns\n");
 }
 

@@ -196,7 +196,7 @@ impl std::fmt::Display for Untold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Fails => f.write_str("before").and(Err(std::fmt::Error)),
-            Self::Panics => panic!("no text"),
+            Self::Panics => panic!("not a string"),
             Self::Empty => Ok(()),
             Self::Job(error) => error.fmt(f),
         }

@@ -47,7 +47,7 @@ fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
     kill(session.get());
     assert!(leader.stepped_down(SOON));
     let entries = logged(|| drop(leader));
-    let told = format!("the leader by named lock `{name}` on connection {session} continued for ");
+    let told = format!("the leader for named lock `{name}` on connection {session} continued for ");
     let warning = entries.iter().find(|entry| entry.text.starts_with(&told)).unwrap_or_else(|| panic!("{entries:?}"));
     assert_eq!((warning.level, &*warning.keys), (Level::Warn, &["lost_for".to_owned(), "connection".to_owned()][..]));
 }

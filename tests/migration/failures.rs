@@ -24,7 +24,7 @@ fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before(
     for before in [&["1"][..], &[]] {
         let error = database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap_err();
         let message = error.to_string();
-        assert!(message.starts_with("migration 2_two failed to run (version 2; done before it: "), "{message}");
+        assert!(message.starts_with("migration 2_two failed to run (version 2; completed before it: "), "{message}");
         let MigrationError::Failed { step, version, name, done, .. } = error else { panic!("{message}") };
         assert_eq!((step, version.to_string().as_str(), name.as_str()), (Step::Run, "2", "2_two"));
         assert_eq!(texts(done), before);

@@ -17,7 +17,7 @@ fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
         assert!(matches!(inner, Err(NamedLockError::AlreadyHeld { connection_id: None, .. })), "{inner:?}");
         assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());
         let message = inner.unwrap_err().to_string();
-        assert!(message.contains("this very thread") && message.contains("reentrant()"), "{message}");
+        assert!(message.contains("by this thread") && message.contains("reentrant()"), "{message}");
         Ok(())
     });
     outcome.unwrap();

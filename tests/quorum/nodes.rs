@@ -167,7 +167,7 @@ fn a_pool_that_leads_to_another_server_than_before_is_left_out() {
     proxy.close();
     let waiting = lock(&name).timeout(Duration::from_secs(1));
     let error = all_moved.run(&waiting, |_| Outcome::Ok(())).expect_err("one of three");
-    assert_failed(&error, "b", "leads to another server than before");
+    assert_failed(&error, "b", "now connects to server");
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_answers()
     let run = || quorum.run(&lock(&name).timeout(Duration::from_millis(100)), |_| Outcome::Ok(()));
     wait_until("the node to answer others", || {
         let error = run().expect_err("no thread of that section waits for the node").to_string();
-        error.contains("32 threads still wait for it")
+        error.contains("32 earlier requests still hang")
     });
     b.resume();
     wait_until("the node to be used again", || run().is_ok());

@@ -17,7 +17,7 @@ use crate::{
 
 pub async fn break_lock(options: &Break) -> Result<u8, Failure> {
     if !options.yes && !io::stdin().is_terminal() {
-        return Err(Failure::usage("without a terminal, nobody can be asked: `break` needs --yes there"));
+        return Err(Failure::usage("confirmation needs a terminal: run `break` with --yes"));
     }
     let name = &options.name;
     let address = options.server.address()?;
@@ -55,6 +55,6 @@ fn agrees(holder: &SessionInfo) -> Result<bool, Failure> {
     )
     .and_then(|()| terminal.flush())
     .and_then(|()| io::stdin().read_line(&mut answer))
-    .map_err(|error| Failure::usage(format!("nobody can be asked: {error}")))?;
+    .map_err(|error| Failure::usage(format!("could not read the confirmation: {error}")))?;
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }

@@ -37,7 +37,7 @@ pub fn of_process(status: WaitStatus) -> u8 {
 pub const OF_TOOL: &str = "\
 Exit status (`run` and `doctor` have others: see their --help):
    0  done
-   1  no: `holder` found none, `break` broke none, `quorum` found no majority
+   1  `holder` found no holder, `break` killed no session, or `quorum` found no majority
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused
   74  the output can't be written";
@@ -45,23 +45,23 @@ Exit status (`run` and `doctor` have others: see their --help):
 pub const OF_RUN: &str = "\
 Exit status: that of the command, 128 + N if signal N killed it, or
   64  not run: the command line is wrong, or names no server
-  69  not run: the server can't be reached, refused, broke off the wait, or is read-only (--require-writable)
+  69  not run: the server can't be reached, refused, interrupted the wait, or is read-only (--require-writable)
   75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code, --done-exit-code)
-  76  run, but perhaps not alone: the lock was lost, or a job's success was not recorded
+  76  has run, but the lock was lost (another run may have overlapped), or a job's success was not recorded
  124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found
  143  also if a stopped command exited with 0, but left work running that had to be stopped";
 
 pub const OF_DOCTOR: &str = "\
-Exit status, as monitors want it:
+Exit status, in the convention of monitoring plugins:
    0  OK: named locks are safe on this server
-   1  WARNING: locks are exclusive, but some will fail that need not; or something could not be found out
+   1  WARNING: locks are exclusive, but some sections may fail needlessly; or a check was inconclusive
    2  CRITICAL: locks may not be exclusive here
    3  UNKNOWN: the server can't be reached, or the command line is wrong";
 
 pub const OF_JOBS: &str = "\
-Exit status with --success-within, as monitors want it:
+Exit status with --success-within, in the convention of monitoring plugins:
    0  OK: the job has succeeded within that time
    2  CRITICAL: it has not, or it has never run
    3  UNKNOWN: the ledger can't be read, or the command line is wrong";
@@ -83,6 +83,6 @@ Exit status:
 pub const OF_BREAK: &str = "\
 Exit status:
    0  the session that held the lock was killed
-   1  nothing was done: nobody held the lock, or the answer was no
+   1  nothing was done: nobody held the lock, or you did not confirm
   64  the command line is wrong, or names no server
   69  the server can't be reached, or refused";

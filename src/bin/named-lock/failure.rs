@@ -27,7 +27,7 @@ impl Failure {
     }
 
     pub fn no_answer() -> Self {
-        Self::unavailable("the server does not answer: it is unreachable or overloaded, or a table is locked")
+        Self::unavailable("the server does not respond: it is unreachable or overloaded, or a table is locked")
     }
 
     pub fn no_table(subject: impl Display, table: &str) -> Self {

@@ -32,8 +32,7 @@ mod table;
 mod top;
 mod values;
 
-const HIDDEN: &str = "an argument is wrong, and not repeated here because it may have a password in it: the URL of a server comes after \
-                      --url, or from DATABASE_URL; see --help";
+const HIDDEN: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
     let tool = match NamedLockTool::from_command_line() {
@@ -84,7 +83,7 @@ fn act(action: &Action) -> Result<u8, Failure> {
 
 fn on_runtime(action: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::unavailable(format!("the system has no room for it: {error}")))?;
+    let runtime = runtime.map_err(|error| Failure::unavailable(format!("could not start the runtime: {error}")))?;
     let result = runtime.block_on(action);
     // For messages that are being written. A name that is being looked up, or a terminal that is stopped, can't be waited for.
     runtime.shutdown_timeout(Duration::from_millis(100));

@@ -90,7 +90,7 @@ pub struct Doctor {
 
 /// Kills the session that holds a lock. Dangerous: its program keeps running, and may overlap with the next holder
 ///
-/// The holder's program is not asked. Its open transaction is rolled back, its other named locks are freed, and the next waiter gets
+/// The holder's program is not notified. Its open transaction is rolled back, its other named locks are freed, and the next waiter gets
 /// the lock at once, although the program of the old holder may continue. Stop that program first, if you can.
 ///
 /// Each permit has a name of its own. To kill the holder of one permit, or one that shares a lock, or holds it exclusively, give the name
@@ -102,7 +102,7 @@ pub struct Break {
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(long)]
     pub yes: bool,
 
@@ -126,7 +126,7 @@ pub struct Holder {
 
 /// Prints which session holds a lock on each node of a quorum, and whether a majority is held
 ///
-/// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. Sessions of one section have different numbers on
+/// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. One section has different connection ids on
 /// different nodes.
 #[derive(Args)]
 #[command(after_help = exit_status::OF_QUORUM)]
@@ -135,7 +135,7 @@ pub struct Quorum {
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
-    /// A node and its server, such as db-1=mysql://user@host/database; as often as there are nodes
+    /// A node and its server, such as db-1=mysql://user@host/database; repeat it for each node
     #[arg(
         long = "node",
         value_name = "NAME=URL",
@@ -168,7 +168,7 @@ pub struct Jobs {
     #[arg(long)]
     pub json: bool,
 
-    /// As the check of a monitor: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given up
+    /// For monitoring: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given up
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 
@@ -178,7 +178,7 @@ pub struct Jobs {
 
 /// Prints or applies the SQL that creates and upgrades the tables of fencing tokens and of singleton jobs
 ///
-/// It covers both tables unless one is asked for, and is safe to repeat. Applications that run `diesel_named_lock::migration::MIGRATIONS`
+/// It covers both tables unless you name one, and is safe to repeat. Applications that run `diesel_named_lock::migration::MIGRATIONS`
 /// don't need it.
 #[derive(Args)]
 pub struct Init {

@@ -101,6 +101,6 @@ fn judge(options: &Quorum, said: &[Said]) -> Result<u8, Failure> {
         })?;
         return Ok(exit_status::NO);
     }
-    let text = format!("`{name}`: too few nodes have answered to tell whether a majority of {all} holds it");
+    let text = format!("`{name}`: too few nodes have responded to tell whether a majority of {all} holds it");
     Err(Failure::unavailable(text))
 }

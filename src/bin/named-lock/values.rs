@@ -9,7 +9,7 @@ use url::Url;
 pub fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| match error {
         InvalidName::TooLong { chars, .. } => format!("it has {chars} characters, more than {}", LockName::MAX_CHARS),
-        InvalidName::Character { .. } => "a name has no characters above U+FFFF".to_owned(),
+        InvalidName::Character { .. } => "a name must not contain characters above U+FFFF".to_owned(),
         error => error.to_string(),
     })
 }
@@ -18,7 +18,7 @@ pub fn lock_name(text: &str) -> Result<LockName, String> {
 pub fn positional_name(text: &str) -> Result<LockName, String> {
     let is_server = ["mysql://", "mariadb://"].iter().any(|scheme| text.starts_with(scheme)) && text.contains('@');
     if is_server || Url::parse(text).is_ok_and(|url| url.password().is_some()) {
-        return Err("a server's URL comes after --url".to_owned());
+        return Err("give a server's URL with --url".to_owned());
     }
     lock_name(text)
 }
@@ -26,11 +26,11 @@ pub fn positional_name(text: &str) -> Result<LockName, String> {
 /// Parses seconds, as flock(1) does, or a time with units.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| "not a time from 0 on".to_owned()),
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| "must be a non-negative duration".to_owned()),
         Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
     }
 }
 
 pub fn positive_duration(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "it must be more than 0".to_owned())
+    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be greater than zero".to_owned())
 }

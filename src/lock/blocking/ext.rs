@@ -191,7 +191,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Self: Send,
         F: FnOnce(&Watch) -> T,
     {
-        let watch = Watch::new(Instant::now(), Duration::MAX, "connection of a computation".to_owned());
+        let watch = Watch::new(Instant::now(), Duration::MAX, "keep_alive_while".to_owned());
         keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 

@@ -161,7 +161,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     {
         Box::pin(async move {
             let limit = idle_limit(self).unwrap_or(Duration::MAX);
-            let watch = Watch::new(Instant::now(), limit, "connection of a computation".to_owned());
+            let watch = Watch::new(Instant::now(), limit, "keep_alive_while".to_owned());
             keep_alive::keep_alive_while(self, interval, &watch, compute(&watch)).await
         })
     }

@@ -41,12 +41,7 @@ fn finding(topic: Topic, severity: Severity, meaning: impl Into<String>, advice:
 }
 
 fn unknown(topic: Topic, what: &str, error: &OperatorError) -> Finding {
-    finding(
-        topic,
-        Severity::Warning,
-        format!("It could not be found out whether this server is {what}."),
-        error.to_string(),
-    )
+    finding(topic, Severity::Warning, format!("Could not determine whether this server is {what}."), error.to_string())
 }
 
 impl Facts {
@@ -266,7 +261,7 @@ fn read_only(facts: &Facts) -> Vec<Finding> {
             "This server refuses writes (`{}`), but grants named locks. Most likely other programs acquire their locks on another server.",
             variable.to_lowercase()
         ),
-        "Acquire locks on the server that is written to.",
+        "Acquire locks on the writable server.",
     )]
 }
 
@@ -337,8 +332,7 @@ fn statement_limits(facts: &Facts) -> Vec<Finding> {
     };
     let of_selects = facts.limit("MAX_EXECUTION_TIME", Duration::from_millis(1)).map(|limit| {
         let meaning = format!(
-            "A `SELECT` may run for {limit:?} (`max_execution_time`): a section that waits longer for its lock asks again, at the \
-             end of the queue."
+            "A `SELECT` may run for {limit:?} (`max_execution_time`): a section that waits longer for its lock queues again, at the end."
         );
         of(Severity::Info, meaning, "max_execution_time")
     });
@@ -372,9 +366,9 @@ fn proxy(facts: &Facts) -> Vec<Finding> {
     if facts.by_router {
         return of(
             Severity::Warning,
-            "MySQL Router is in between. It may lead the next connection to another server. It cuts the connection if a prepared \
+            "The connection goes through MySQL Router. It may route the next connection to another server. It cuts the connection if a prepared \
              statement fails after its columns were sent, as `GET_LOCK` with a fraction of a second does.",
-            "Use timeouts of whole seconds; see the guide \"servers and proxies\". Safest is a connection to the server itself.",
+            "Use timeouts of whole seconds; see the guide \"servers and proxies\". A direct connection to the server is safest.",
         );
     }
     let told = [Some(&facts.version), facts.variables.get("VERSION_COMMENT")].into_iter().flatten();
@@ -382,9 +376,9 @@ fn proxy(facts: &Facts) -> Vec<Finding> {
     match told.map(|text| text.to_lowercase()).any(|text| names.iter().any(|name| text.contains(name))) {
         true => of(
             Severity::Warning,
-            "A proxy is in between. It must send all statements of a connection to one session of one server, from the acquire \
+            "The connection goes through a proxy. It must send all statements of a connection to one session of one server, from the acquire \
              of a lock to its release.",
-            "See the guide \"servers and proxies\". Safest is a connection to the server itself.",
+            "See the guide \"servers and proxies\". A direct connection to the server is safest.",
         ),
         false => Vec::new(),
     }

@@ -276,7 +276,10 @@ fn report(ran: Ran, released: Result<(), Failure>, name: &LockName) -> u8 {
         Ok(()) if !ran.is_lost => status,
         Err(failure) if !ran.is_lost && failure.status != exit_status::LOST => report_loss(&failure.text, status),
         // The library's text may name a slot of the shared lock, or a hash.
-        _ => report_loss(&format!("named lock `{name}` was lost: the command ran, but perhaps not alone"), status),
+        _ => report_loss(
+            &format!("named lock `{name}` was lost: the command has run, but another one may have overlapped with it"),
+            status,
+        ),
     }
 }
 

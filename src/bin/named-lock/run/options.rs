@@ -130,7 +130,7 @@ pub enum OnLoss {
     Term,
     /// SIGKILL
     Kill,
-    /// No signal: the command continues, perhaps not alone
+    /// No signal: the command continues, and may overlap with another run
     Nothing,
 }
 
@@ -147,7 +147,7 @@ impl Run {
         option.push(arguments.remove(arguments.len() - self.words.len()));
         // Other users of the server can see the names of locks, and a URL may contain a password.
         if option.to_string_lossy().contains("://") {
-            let text = "a server's URL comes after --url, and a name that looks like one after --name\n";
+            let text = "give a server's URL with --url, and a lock name that looks like a URL with --name\n";
             return Err(clap::Error::raw(ErrorKind::InvalidValue, text));
         }
         arguments.insert(2, option);

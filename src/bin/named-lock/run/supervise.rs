@@ -183,7 +183,7 @@ impl<'a> Work<'a> {
                 self.kill_by(Instant::now());
                 "killing the command"
             }
-            OnLoss::Nothing => "the command continues, perhaps not alone",
+            OnLoss::Nothing => "the command continues, and may overlap with another run",
         };
         complain_aside(format!("THE LOCK IS LOST: {action}"));
     }

@@ -16,7 +16,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// It asks on connections of its own: the other one stands in the server's queue.
 pub async fn report(address: Address, lock: NamedLock) {
     if let Err(failure) = report_for_ever(&address, &lock).await {
-        complain_aside(format!("waiting for `{}`; who holds it can't be told: {}", lock.names()[0], failure.text));
+        complain_aside(format!("waiting for `{}`; could not determine its holder: {}", lock.names()[0], failure.text));
     }
 }
 

@@ -34,7 +34,7 @@ impl Address {
     pub async fn connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
         match timeout(self.connect_timeout, self.try_connect()).await {
             Ok(connected) => connected,
-            Err(_) => Err(self.error(format!("no answer within {:?}", self.connect_timeout), true)),
+            Err(_) => Err(self.error(format!("no response within {:?}", self.connect_timeout), true)),
         }
     }
 

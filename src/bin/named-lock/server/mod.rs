@@ -22,11 +22,11 @@ use crate::{failure::Failure, output::complain};
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
 // Without what was given: it may be a URL with a password.
 const NO_NODE: &str =
-    "a node is its name, without `:` and `/`, and its URL, such as --node db-1=mysql://user@host/database";
+    "give each node as NAME=URL, with no `:` or `/` in the name, such as --node db-1=mysql://user@host/database";
 
 #[derive(Args)]
 pub struct Server {
-    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here; not so one in
+    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but not one in
     /// DATABASE_URL, in a file or typed in [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,

@@ -68,7 +68,7 @@ impl Tls {
                 tls = tls.with_client_identity(Some(ClientIdentity::new(cert.into(), key.into())));
             }
             (None, None) => {}
-            _ => return Err("`ssl_cert` and `ssl_key` belong together".to_owned()),
+            _ => return Err("give both `ssl_cert` and `ssl_key`, or neither".to_owned()),
         }
         Ok(self.mode.and_then(|mode| match mode {
             Mode::Disabled => None,

@@ -57,7 +57,7 @@ impl Address {
         let host = defaults.get("host").filter(|_| !has_url).or(url.host_str()).unwrap_or_default().to_owned();
         let socket = take("unix_socket").or(take("socket"));
         let port = match (url.port(), defaults.get("port")) {
-            (None, Some(port)) => port.parse().map_err(|_| "the option file's `port` is no number up to 65535")?,
+            (None, Some(port)) => port.parse().map_err(|_| "the option file's `port` must be a number up to 65535")?,
             (port, _) => port.unwrap_or(3306),
         };
 
@@ -100,14 +100,14 @@ impl Address {
 
 fn parse(text: &str) -> Result<Url, String> {
     let mut url = Url::parse(text).map_err(|error| {
-        format!("{error} (it is like mysql://user:password@host:3306/database, with %XX for special characters)")
+        format!("{error} (the format is mysql://user:password@host:3306/database, with %XX for special characters)")
     })?;
     // Whatever comes after an unescaped `?`, `#` or `/` of a password would be shown.
     if [url.path(), url.query().unwrap_or(""), url.fragment().unwrap_or("")].iter().any(|part| part.contains('@')) {
         return Err("there is an `@` after the host; write special characters of a password as %XX".to_owned());
     }
     if url.path_segments().is_some_and(|segments| segments.count() > 1) {
-        return Err("after the host comes the database, and nothing else".to_owned());
+        return Err("only the name of the database may follow the host".to_owned());
     }
     if url.scheme() == "mariadb" {
         // If this fails, the driver refuses the scheme.
