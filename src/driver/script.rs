@@ -90,8 +90,8 @@ pub(crate) enum Said {
 pub(crate) enum Plays {
     /// Any answer, an error, the end of the connection, or a panic of a hook.
     Anything,
-    /// `KILL QUERY` strikes it, before or after its effect; once in a run, it strikes as many statements in a row.
-    Strikes { in_a_row: u32 },
+    /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a row.
+    Interrupts { in_a_row: u32 },
 }
 
 /// A connection to a script.
@@ -104,7 +104,7 @@ pub(crate) struct Play {
     pub(crate) is_marked: bool,
     is_dead: bool,
     is_silent: bool,
-    strikes_to_come: u32,
+    interruptions_to_come: u32,
     had_burst: bool,
 }
 
@@ -112,8 +112,8 @@ pub(crate) struct Play {
 enum Fate {
     Honest,
     Lie(usize),
-    StruckBefore,
-    StruckAfter,
+    InterruptedBefore,
+    InterruptedAfter,
 }
 
 /// Calls `run` for every sequence of choices, of which the first `limit` vary. Returns the number of sequences.
@@ -130,7 +130,7 @@ pub(crate) fn explore(plays: Plays, limit: usize, mut run: impl FnMut(&mut Play)
             is_marked: false,
             is_dead: false,
             is_silent: false,
-            strikes_to_come: 0,
+            interruptions_to_come: 0,
             had_burst: false,
         };
         run(&mut play);
@@ -192,11 +192,11 @@ impl Play {
 
     fn fate(&mut self, lies: impl FnOnce() -> usize) -> Fate {
         if self.is_dead || self.server.is_own_session_gone {
-            return Fate::StruckBefore;
+            return Fate::InterruptedBefore;
         }
-        if self.strikes_to_come > 0 {
-            self.strikes_to_come -= 1;
-            return Fate::StruckBefore;
+        if self.interruptions_to_come > 0 {
+            self.interruptions_to_come -= 1;
+            return Fate::InterruptedBefore;
         }
         match self.plays {
             Plays::Anything if self.choices.are_made() => Fate::Honest,
@@ -204,31 +204,31 @@ impl Play {
                 let lies = lies();
                 match self.choices.choose(lies + if self.is_silent { 3 } else { 4 }) {
                     0 => Fate::Honest,
-                    1 => Fate::StruckBefore,
+                    1 => Fate::InterruptedBefore,
                     2 => {
                         self.is_dead = true;
-                        Fate::StruckBefore
+                        Fate::InterruptedBefore
                     }
                     lie if lie < lies + 3 => Fate::Lie(lie - 3),
                     _ => resume_unwind(Box::new("a hook")),
                 }
             }
-            Plays::Strikes { in_a_row } => match self.choices.choose(if self.had_burst { 3 } else { 4 }) {
+            Plays::Interrupts { in_a_row } => match self.choices.choose(if self.had_burst { 3 } else { 4 }) {
                 0 => Fate::Honest,
-                1 => Fate::StruckBefore,
-                2 => Fate::StruckAfter,
+                1 => Fate::InterruptedBefore,
+                2 => Fate::InterruptedAfter,
                 _ => {
                     self.had_burst = true;
-                    self.strikes_to_come = in_a_row - 1;
-                    Fate::StruckBefore
+                    self.interruptions_to_come = in_a_row - 1;
+                    Fate::InterruptedBefore
                 }
             },
         }
     }
 }
 
-fn struck() -> Error {
-    Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new("struck".to_owned()))
+fn interruption() -> Error {
+    Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new("interrupted".to_owned()))
 }
 
 pub(crate) struct Script;
@@ -242,14 +242,14 @@ impl Driver<Play> for Script {
         let answer = match play.fate(|| statement.lies().len()) {
             Fate::Honest => Some(statement.honest(&mut play.server)),
             Fate::Lie(lie) => Some(statement.lies().swap_remove(lie)),
-            Fate::StruckBefore => None,
-            Fate::StruckAfter => {
+            Fate::InterruptedBefore => None,
+            Fate::InterruptedAfter => {
                 statement.honest(&mut play.server);
                 None
             }
         };
         play.said.extend(statement.said(answer.as_deref()));
-        let answer = answer.ok_or_else(struck)?;
+        let answer = answer.ok_or_else(interruption)?;
         Ok(*answer.downcast().expect("an answer to this statement"))
     }
 
@@ -257,17 +257,17 @@ impl Driver<Play> for Script {
         let kill = (&statement as &dyn Any).downcast_ref::<Kill>();
         let fate = play.fate(|| 0);
         play.said.push(if kill.is_some() { Said::KillOther } else { Said::Else });
-        if let (Some(Kill(session)), Fate::Honest | Fate::StruckAfter) = (kill, &fate) {
+        if let (Some(Kill(session)), Fate::Honest | Fate::InterruptedAfter) = (kill, &fate) {
             if play.server.refuses_kills {
-                return Err(struck());
+                return Err(interruption());
             }
             play.server.kill(*session);
         }
         let timeouts = (&statement as &dyn Any).downcast_ref::<SetTimeouts>();
-        if let (Some(SetTimeouts(timeouts)), Fate::Honest | Fate::StruckAfter) = (timeouts, &fate) {
+        if let (Some(SetTimeouts(timeouts)), Fate::Honest | Fate::InterruptedAfter) = (timeouts, &fate) {
             play.server.wait_timeout = Some(timeouts.wait);
         }
-        if matches!(fate, Fate::Honest) { Ok(()) } else { Err(struck()) }
+        if matches!(fate, Fate::Honest) { Ok(()) } else { Err(interruption()) }
     }
 
     async fn rows<Q, R>(_: &mut Play, _: Q) -> QueryResult<Vec<R>>
@@ -287,7 +287,7 @@ impl Driver<Play> for Script {
     async fn kill_own(play: &mut Play) -> bool {
         let fate = play.fate(|| 0);
         play.said.push(Said::KillOwn);
-        if !matches!(fate, Fate::StruckBefore) {
+        if !matches!(fate, Fate::InterruptedBefore) {
             play.server.kill(OWN);
         }
         true
@@ -300,7 +300,7 @@ impl Driver<Play> for Script {
             ROLLBACK => Said::RollBack { succeeded },
             _ => Said::Else,
         });
-        if succeeded { Ok(()) } else { Err(struck()) }
+        if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
     /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be rolled back puts the
@@ -313,7 +313,7 @@ impl Driver<Play> for Script {
         } else {
             play.is_marked = true;
         }
-        if succeeded { Ok(()) } else { Err(struck()) }
+        if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
     async fn pause(_: Duration) {}

@@ -35,7 +35,7 @@ pub enum MigrationError {
     #[error("no database is selected on this connection: name the database to migrate in its URL")]
     NoDatabase,
 
-    /// It could not be found out which migrations are pending, for example because `KILL QUERY` struck a query of the harness. Nothing has
+    /// It could not be found out which migrations are pending, for example because `KILL QUERY` interrupted a query of the harness. Nothing has
     /// run.
     #[error(
         "no migration was run or reverted, because the pending and applied migrations could not be determined: {source}"

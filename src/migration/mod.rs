@@ -97,7 +97,7 @@
 //!
 //! # Batches, and `KILL QUERY`
 //!
-//! Diesel sends a file of SQL as one batch. If `KILL QUERY` strikes it between two of its statements, the server drops the rest silently.
+//! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server drops the rest silently.
 //! Then the client waits for the next answer, and the server for the next statement. The lock is held until one of them gives up, by default
 //! after 8 hours (`wait_timeout`). Any `batch_execute` of several statements has this fault, on MariaDB and on MySQL, with or without this
 //! crate.
@@ -311,7 +311,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 
 /// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
 ///
-/// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a `KILL QUERY` that strikes
+/// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a `KILL QUERY` that interrupts
 /// a [batch](self#batches-and-kill-query).
 ///
 /// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection. Begin such a

@@ -1,4 +1,4 @@
-//! Questions about a lock, and about the session. All may be asked twice, because `KILL QUERY` may strike each.
+//! Questions about a lock, and about the session. All may be asked twice, because `KILL QUERY` may interrupt each.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -100,7 +100,7 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
 ///
 /// # Errors
 ///
-/// Returns an error if the session is gone, or was struck at each attempt.
+/// Returns an error if the session is gone, or was interrupted at each attempt.
 pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }

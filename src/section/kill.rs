@@ -22,7 +22,7 @@ use crate::{
 /// This is best effort: if the connection is gone, its session is gone, too, or soon will be.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
-    // `KILL QUERY` may strike this statement, too. And it returns an error even if it succeeds. Once the connection is gone, nothing more is
+    // `KILL QUERY` may interrupt this statement, too. And it returns an error even if it succeeds. Once the connection is gone, nothing more is
     // sent.
     let mut pauses = pauses();
     while D::kill_own(conn).await {

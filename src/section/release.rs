@@ -126,10 +126,10 @@ impl Hold {
         if self.killed {
             return Err(self.lost(index, None));
         }
-        let (answer, struck) = self.send_release::<D, C>(conn, index, self.session, was_released).await;
+        let (answer, interruption) = self.send_release::<D, C>(conn, index, self.session, was_released).await;
         match answer {
             Ok(Answer::Released) => Ok(()),
-            Ok(Answer::NotHeld) => Err(self.lost(index, struck)),
+            Ok(Answer::NotHeld) => Err(self.lost(index, interruption)),
             Ok(Answer::OtherSession) => self.release_elsewhere::<D, C>(conn, index).await,
             unclear => {
                 self.kill::<D, C>(conn).await;
@@ -138,7 +138,7 @@ impl Hold {
         }
     }
 
-    /// Releases the lock as often as it is held. If `KILL QUERY` strikes and the lock is still held, then it was held all the time.
+    /// Releases the lock as often as it is held. If `KILL QUERY` interrupts and the lock is still held, then it was held all the time.
     /// The second value is the error of the first attempt.
     async fn send_release<D: Driver<C>, C>(
         &self,
@@ -148,16 +148,16 @@ impl Hold {
         mut was_released: bool,
     ) -> (QueryResult<Answer>, Option<Error>) {
         let release = ReleaseLock { name: self.name(index), session: asker.get(), seen_as: self.session };
-        let (mut answer, struck) = ask_to_release::<D, C, _>(conn, &release).await;
+        let (mut answer, interruption) = ask_to_release::<D, C, _>(conn, &release).await;
         while let Ok(Answer::HeldAgain) = answer {
             was_released = true;
             answer = query_with_retry::<D, C, _>(conn, &release).await;
         }
         match answer {
-            // The release that was struck may have been the last.
-            Ok(Answer::NotHeld) if was_released => (Ok(Answer::Released), struck),
-            Err(error) => (Err(struck.unwrap_or(error)), None),
-            answer => (answer, struck),
+            // The release that was interrupted may have been the last.
+            Ok(Answer::NotHeld) if was_released => (Ok(Answer::Released), interruption),
+            Err(error) => (Err(interruption.unwrap_or(error)), None),
+            answer => (answer, interruption),
         }
     }
 

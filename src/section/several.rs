@@ -56,11 +56,11 @@ impl Hold {
     pub(super) async fn release_several<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         let first = self.held.saturating_sub(MAX_BATCH);
         let release = ReleaseLocks { names: &self.names.as_slice()[first..self.held], session: self.session.get() };
-        let (answers, mut struck) = ask_to_release::<D, C, _>(conn, &release).await;
+        let (answers, mut interruption) = ask_to_release::<D, C, _>(conn, &release).await;
         let answers = match answers {
             Ok(answers) => answers,
             Err(error) => {
-                let lost = self.lost(self.held - 1, Some(struck.unwrap_or(error)));
+                let lost = self.lost(self.held - 1, Some(interruption.unwrap_or(error)));
                 self.kill::<D, C>(conn).await;
                 return Err(lost);
             }
@@ -69,7 +69,7 @@ impl Hold {
         for (index, answer) in iter::zip((first..self.held).rev(), answers) {
             let this = match answer {
                 release::Answer::Released => Ok(()),
-                release::Answer::NotHeld => Err(self.lost(index, struck.take())),
+                release::Answer::NotHeld => Err(self.lost(index, interruption.take())),
                 // Held more than once, or under a pseudo id.
                 release::Answer::HeldAgain => self.release_held::<D, C>(conn, index, true).await,
                 release::Answer::OtherSession => self.release_held::<D, C>(conn, index, false).await,

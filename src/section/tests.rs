@@ -1,4 +1,4 @@
-//! The promise, for every sequence of answers, errors, strikes of `KILL QUERY`, and panics, up to a depth.
+//! The promise, for every sequence of answers, errors, interruptions of `KILL QUERY`, and panics, up to a depth.
 
 mod slots;
 
@@ -300,9 +300,9 @@ fn whatever_a_server_answers_no_section_is_ok_without_a_confirmed_release_and_no
 
 /// But for a lock that was granted by a statement which then failed: nobody can tell whose it is.
 #[test]
-fn no_healthy_session_is_killed_because_statements_were_struck() {
+fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     let count = run_all(
-        Plays::Strikes { in_a_row: 12 },
+        Plays::Interrupts { in_a_row: 12 },
         |_| 6,
         |play, case, work, ended| {
             assert_promise(play, case, work, ended);
@@ -313,9 +313,9 @@ fn no_healthy_session_is_killed_because_statements_were_struck() {
             let is_spread = case.proxied.is_some() && matches!(ended, Ended::NotRun(NamedLockError::Broken { .. }));
             assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
             if let Ended::Ran(error) = ended {
-                // One that was struck may have been the last, so that the next answer is "not held".
-                let release_was_struck = play.said.iter().any(|said| matches!(said, Said::Release(_, None)));
-                let is_told = release_was_struck || work.is_some_and(|work| work.is_told_by(error.as_ref()));
+                // One that was interrupted may have been the last, so that the next answer is "not held".
+                let release_was_interrupted = play.said.iter().any(|said| matches!(said, Said::Release(_, None)));
+                let is_told = release_was_interrupted || work.is_some_and(|work| work.is_told_by(error.as_ref()));
                 assert!(is_told, "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
             }
             let mut holders: Vec<_> =
@@ -336,8 +336,8 @@ fn no_healthy_session_is_killed_because_statements_were_struck() {
 
 /// More in a row than there are attempts.
 #[test]
-fn strikes_beyond_every_bound_cost_the_session_but_not_the_promise() {
-    assert!(run_all(Plays::Strikes { in_a_row: 30 }, |_| 6, assert_promise) > 25_000);
+fn interruptions_beyond_every_bound_cost_the_session_but_not_the_promise() {
+    assert!(run_all(Plays::Interrupts { in_a_row: 30 }, |_| 6, assert_promise) > 25_000);
 }
 
 #[test]

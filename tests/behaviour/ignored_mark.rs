@@ -7,16 +7,16 @@ use std::{
 
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
-use testkit::{ignoring::*, striking::Striking, world::*};
+use testkit::{ignoring::*, interrupting::InterruptingProxy, world::*};
 
 /// How often the crate tries a statement.
 const ATTEMPTS: u32 = 20;
 
 #[test]
 fn after_an_idle_limit_that_could_not_be_set() {
-    let proxy = Striking::to(server().tcp_url());
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let pool = ignoring_pool(proxy.url());
-    proxy.strike(ATTEMPTS, "SET SESSION wait_timeout");
+    proxy.interrupt(ATTEMPTS, "SET SESSION wait_timeout");
     let limited = NamedLock::new(fresh("limit")).unwrap().idle_limit(SOON);
     let outer = pool
         .get()
@@ -28,11 +28,11 @@ fn after_an_idle_limit_that_could_not_be_set() {
 
 #[test]
 fn after_a_swap_whose_holder_could_not_be_killed() {
-    let proxy = Striking::to(server().tcp_url());
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let pool = ignoring_pool(proxy.url());
     let (mut conn, mut other) = (ignoring_pool(server().url()).get().unwrap(), pool.get().unwrap());
     let outcome = conn.with_named_lock(fresh("swap"), SOON, |conn| {
-        proxy.strike(u32::MAX, &format!("KILL {}", id(conn)));
+        proxy.interrupt(u32::MAX, &format!("KILL {}", id(conn)));
         mem::swap(conn, &mut other);
         Ok(())
     });

@@ -13,7 +13,7 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -273,7 +273,7 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
                 let start = Instant::now();
                 let mut tally = Tally::default();
                 while start.elapsed() < Duration::from_secs(1) || (!tally.has_both() && start.elapsed() < PATIENCE) {
-                    // On MariaDB 10.5, `KILL QUERY` strikes no statement that does not wait.
+                    // On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait.
                     // On MySQL 5.7, an interrupted `SLEEP` only returns 1.
                     let sleep =
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
@@ -286,17 +286,17 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
             assert_eq!(holder(lock.names()[0].as_str()), Some(own));
             Ok(())
         });
-        // The last `KILL QUERY` may have struck the release.
+        // The last `KILL QUERY` may have interrupted the release.
         assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. })), "{outcome:?}");
         assert_free_soon(lock.names()[0].as_str());
     });
 }
 
-/// A release that is struck for ever gives no way out but to end the session.
+/// A release that is interrupted for ever gives no way out but to end the session.
 #[test]
 fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
     bounded("sessions to be ended under KILL QUERY", || {
-        let proxy = Striking::to(server().tcp_url());
+        let proxy = InterruptingProxy::to(server().tcp_url());
         for _ in 0..50 {
             let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
             let name = fresh("end");
@@ -309,14 +309,14 @@ fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
                     });
                 }
                 let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| {
-                    proxy.strike(u32::MAX, "RELEASE_LOCK(");
+                    proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
                     clouds.wait();
                     thread::sleep(Duration::from_millis(2));
                     Ok(())
                 });
                 dry.store(true, Ordering::Relaxed);
                 assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
-                assert!(proxy.struck() > 0, "the release was not refused");
+                assert!(proxy.interrupted() > 0, "the release was not refused");
             });
             assert_free_soon(&name);
         }

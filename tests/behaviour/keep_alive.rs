@@ -137,8 +137,8 @@ fn a_session_killed_during_the_computation_is_noticed_by_it_and_lost() {
 }
 
 #[test]
-fn pings_that_kill_query_strikes_are_no_loss() {
-    let (mut conn, name) = (connect(), fresh("struck"));
+fn pings_that_kill_query_interrupts_are_no_loss() {
+    let (mut conn, name) = (connect(), fresh("interrupted"));
     let own = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         conn.keep_alive_while(Duration::from_millis(1), |watch| {
@@ -146,8 +146,8 @@ fn pings_that_kill_query_strikes_are_no_loss() {
             for _ in 0..300 {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("KILL QUERY");
                 // So that no ping meets two of them.
-                let struck = Instant::now();
-                wait_until("a ping after it", || watch.silent_for() < struck.elapsed() || watch.is_lost());
+                let interrupted = Instant::now();
+                wait_until("a ping after it", || watch.silent_for() < interrupted.elapsed() || watch.is_lost());
             }
             Ok(watch.is_lost())
         })
@@ -177,7 +177,7 @@ fn a_session_that_did_not_answer_is_lost_though_it_lives() {
     assert_eq!(value, "precious");
 }
 
-/// Strikes at every ping, as Diesel shows it to a hook.
+/// Interrupts every ping, as Diesel shows it to a hook.
 struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {

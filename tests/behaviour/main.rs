@@ -1,7 +1,7 @@
 //! The crate against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
 
 mod clean_sessions;
-mod clean_sessions_struck;
+mod clean_sessions_interrupted;
 mod connections;
 mod cost;
 mod errors;
@@ -13,6 +13,8 @@ mod hooks_at_errors;
 mod idle_limit;
 mod ignored_mark;
 mod interrupted;
+mod interrupted_repeatedly;
+mod interrupted_transactions;
 mod keep_alive;
 mod left_in_session;
 mod left_open;
@@ -25,8 +27,6 @@ mod session_settings;
 mod several;
 mod several_at_once;
 mod still_holds;
-mod struck;
-mod struck_transactions;
 mod transactions;
 mod troubles;
 mod waiting;

@@ -14,8 +14,8 @@ use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 use testkit::{
     backend::DbConnection,
     database::{Database, database},
+    interrupting::InterruptingProxy,
     round_trips::asked_by,
-    striking::Striking,
     world::*,
 };
 
@@ -127,11 +127,11 @@ fn a_test_transaction_is_not_committed() {
 #[test]
 fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_usable() {
     both_ways(|lock, _, database| {
-        let proxy = Striking::to(server().tcp_url());
+        let proxy = InterruptingProxy::to(server().tcp_url());
         let mut conn = DbConnection::establish(proxy.url()).unwrap();
         conn.batch_execute(&format!("USE {}", database.name)).unwrap();
         for times in [1, 2, 9] {
-            let outcome = lock.run_transaction(&mut conn, |conn| insert(conn).map(|()| proxy.strike(times, "")));
+            let outcome = lock.run_transaction(&mut conn, |conn| insert(conn).map(|()| proxy.interrupt(times, "")));
             assert!(
                 matches!(outcome, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. })),
                 "{outcome:?}"

@@ -9,7 +9,7 @@ use std::{
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -142,13 +142,13 @@ fn a_pseudo_thread_id_that_is_another_sessions_number_harms_no_session() {
 #[test]
 fn a_session_that_must_be_killed_is_killed_itself_whatever_its_pseudo_thread_id() {
     let name = fresh("pseudo_killed");
-    let proxy = Striking::to(server().tcp_url());
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, mut other) = (DbConnection::establish(proxy.url()).unwrap(), connect());
     let (own, others) = (id(&mut conn), id(&mut other));
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
         begin(conn)?;
         set(conn, &format!("pseudo_thread_id = {others}"));
-        proxy.strike(u32::MAX, "ROLLBACK");
+        proxy.interrupt(u32::MAX, "ROLLBACK");
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");

@@ -238,14 +238,15 @@ fn many_locks_are_released_also_if_the_work_sets_a_pseudo_thread_id() {
 }
 
 #[test]
-fn a_wait_for_one_of_many_that_is_struck_undoes_those_before_it_and_leaves_the_session() {
+fn a_wait_for_one_of_many_that_is_interrupted_undoes_those_before_it_and_leaves_the_session() {
     for busy in PLACES {
         let names = names(12);
         let elsewhere = hold_elsewhere(&names[busy]);
         let mut conn = connect();
         let own = id(&mut conn);
         let outcome = thread::scope(|scope| {
-            let section = scope.spawn(|| lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("struck") }));
+            let section =
+                scope.spawn(|| lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("interrupted") }));
             wait_until_waiting(own);
             kill_query(own);
             section.join().unwrap()
@@ -266,7 +267,7 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
     let names = names(12);
     let (mut conn, mut onlooker) = (connect(), connect());
     let (session, dry) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
-    let (mut ok, mut struck, mut killed) = (0, 0, 0);
+    let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut killer = connect();
@@ -290,7 +291,7 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
                     assert_eq!(held, names.len());
                     ok += 1;
                 }
-                Err(NamedLockError::Interrupted { .. } | NamedLockError::Lost { .. }) => struck += 1,
+                Err(NamedLockError::Interrupted { .. } | NamedLockError::Lost { .. }) => interrupted += 1,
                 Err(NamedLockError::Broken { .. }) => killed += 1,
                 Err(other) => panic!("{other:?}"),
             }
@@ -302,6 +303,6 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
             }
         }
     });
-    println!("{ok} were Ok, {struck} were struck, {killed} sessions were killed");
+    println!("{ok} were Ok, {interrupted} were interrupted, {killed} sessions were killed");
     assert!(ok > 0);
 }

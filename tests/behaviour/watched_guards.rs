@@ -228,15 +228,15 @@ fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
 }
 
 #[test]
-fn pings_that_kill_query_strikes_are_no_loss() {
-    let name = fresh("watched_struck");
+fn pings_that_kill_query_interrupts_are_no_loss() {
+    let name = fresh("watched_interrupted");
     let watched = guard_on(connect(), &name).keep_alive(Duration::from_millis(1)).unwrap();
     let mut killer = connect();
     for _ in 0..100 {
         killer.batch_execute(&format!("KILL QUERY {}", watched.connection_id())).expect("KILL QUERY");
         // So that no ping meets two of them.
-        let struck = Instant::now();
-        wait_until("a ping after it", || watched.silent_for() < struck.elapsed() || watched.is_lost());
+        let interrupted = Instant::now();
+        wait_until("a ping after it", || watched.silent_for() < interrupted.elapsed() || watched.is_lost());
     }
     assert!(!watched.is_lost());
     watched.into_guard().release().unwrap();
@@ -316,7 +316,7 @@ fn a_loss_that_was_reported_stays_one_when_the_network_speaks_again() {
     assert_free_soon(&name);
 }
 
-/// Strikes at every ping, as Diesel shows it to a hook.
+/// Interrupts every ping, as Diesel shows it to a hook.
 struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {

@@ -27,7 +27,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("connection_killed_at_the_hand_off", connection_killed, &[Lost, Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // Struck several times in a row, the first one can't be shown to be alone (Lost), and the next one starts afresh.
+        // Interrupted several times in a row, the first one can't be shown to be alone (Lost), and the next one starts afresh.
         scenario("query_killed_at_the_hand_off", query_killed, &[Ok])
             .perhaps(&[Lost, Interrupted])
             .free_within(SOON)
@@ -92,15 +92,15 @@ fn connection_killed(stage: &Stage) {
     }
 }
 
-/// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have struck.
+/// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have interrupted.
 fn query_killed(stage: &Stage) {
     const ENOUGH: u32 = 50;
     let pool = stage.pool();
-    let struck = Failures::default();
-    let (begin, can_be) = (Instant::now(), stage.short_statements_are_struck());
-    while struck.all() < ENOUGH && stage.tries(begin, struck.all() > 0 || !can_be) {
+    let interrupted = Failures::default();
+    let (begin, can_be) = (Instant::now(), stage.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && stage.tries(begin, interrupted.all() > 0 || !can_be) {
         let (mut conn, own) = stage.checkout(&pool);
-        struck.watch(&mut conn, stage);
+        interrupted.watch(&mut conn, stage);
         drop(conn);
         let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
         let stop = || dry.store(true, Ordering::Relaxed);
@@ -119,8 +119,12 @@ fn query_killed(stage: &Stage) {
         });
         stage.free_now();
     }
-    stage.check(struck.all() > 0 || !can_be, "no question was struck");
-    stage.note(format!("{} questions failed, {} of them with the lock still held", struck.all(), struck.held()));
+    stage.check(interrupted.all() > 0 || !can_be, "no question was interrupted");
+    stage.note(format!(
+        "{} questions failed, {} of them with the lock still held",
+        interrupted.all(),
+        interrupted.held()
+    ));
     stage.serves(&pool);
 }
 

@@ -168,15 +168,15 @@ fn query_killed_at_the_grant(stage: &Stage) {
     stage.free_and_serves(conn, &pool);
 }
 
-/// It rains kills from the end of the work to the end of the section, until enough have struck.
+/// It rains kills from the end of the work to the end of the section, until enough have interrupted.
 fn query_killed_at_the_release(stage: &Stage) {
     const ENOUGH: u32 = 50;
     let pool = stage.pool();
     let (mut conn, mut own) = stage.checkout(&pool);
-    let struck = Failures::default();
-    struck.watch(&mut conn, stage);
-    let (begin, can_be) = (Instant::now(), stage.short_statements_are_struck());
-    while struck.all() < ENOUGH && stage.tries(begin, struck.all() > 0 || !can_be) {
+    let interrupted = Failures::default();
+    interrupted.watch(&mut conn, stage);
+    let (begin, can_be) = (Instant::now(), stage.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && stage.tries(begin, interrupted.all() > 0 || !can_be) {
         let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
         let outcome = thread::scope(|scope| {
             scope.spawn(|| {
@@ -196,10 +196,14 @@ fn query_killed_at_the_release(stage: &Stage) {
         if outcome != Ok {
             drop(conn);
             (conn, own) = stage.checkout(&pool);
-            struck.watch(&mut conn, stage);
+            interrupted.watch(&mut conn, stage);
         }
     }
-    stage.check(struck.all() > 0 || !can_be, "no release was struck");
-    stage.note(format!("{} releases failed, {} of them with the lock still held", struck.all(), struck.held()));
+    stage.check(interrupted.all() > 0 || !can_be, "no release was interrupted");
+    stage.note(format!(
+        "{} releases failed, {} of them with the lock still held",
+        interrupted.all(),
+        interrupted.held()
+    ));
     stage.free_and_serves(conn, &pool);
 }

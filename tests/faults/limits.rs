@@ -108,7 +108,7 @@ fn time_limit_at_the_grant(stage: &Stage) {
     }
     drop(rival);
     stage.until_free();
-    stage.check(failed.all() > 0 || !can_be, "no time limit has struck");
+    stage.check(failed.all() > 0 || !can_be, "no time limit has interrupted");
     stage.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
     stage.free_and_serves(conn, &pool);
 }

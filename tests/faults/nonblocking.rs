@@ -10,8 +10,8 @@ use diesel_async::RunQueryDsl;
 use diesel_named_lock::nonblocking::NamedLock;
 use testkit::{
     clusters::{resume, stop},
+    interrupting::InterruptingProxy,
     proxy::Proxy,
-    striking::Striking,
 };
 
 use crate::{
@@ -184,24 +184,24 @@ fn query_killed_during_a_statement(stage: &Stage) {
 }
 
 fn release_killed(stage: &Stage, times: u32) -> u32 {
-    let striking = Striking::to(stage.server.tcp_url());
-    let room = Room::at(stage, striking.url());
+    let interrupting = InterruptingProxy::to(stage.server.tcp_url());
+    let room = Room::at(stage, interrupting.url());
     let (mut conn, _) = room.checkout();
-    room.section(&mut conn, || striking.strike(times, "RELEASE_LOCK("));
-    let struck = striking.struck();
-    striking.strike(0, "");
+    room.section(&mut conn, || interrupting.interrupt(times, "RELEASE_LOCK("));
+    let interrupted = interrupting.interrupted();
+    interrupting.interrupt(0, "");
     room.free_and_serves(conn);
-    struck
+    interrupted
 }
 
 fn release_killed_several_times(stage: &Stage) {
     const TIMES: u32 = 15;
-    stage.check(release_killed(stage, TIMES) == TIMES, "fewer releases were struck");
+    stage.check(release_killed(stage, TIMES) == TIMES, "fewer releases were interrupted");
 }
 
 fn release_killed_beyond_the_bound(stage: &Stage) {
-    let struck = release_killed(stage, u32::MAX);
-    stage.note(format!("{struck} releases were struck"));
+    let interrupted = release_killed(stage, u32::MAX);
+    stage.note(format!("{interrupted} releases were interrupted"));
 }
 
 fn through_a_network(stage: &Stage) -> (Proxy, Room<'_>) {

@@ -277,22 +277,22 @@ fn holders_client_killed(stage: &Stage) {
 }
 
 /// The one behind needs the only permit, or shares the lock with whom the first in line waited for.
-fn serve(stage: &Stage, behind: Behind<'_>, rival: Rival, struck: Instant) {
+fn serve(stage: &Stage, behind: Behind<'_>, rival: Rival, interrupted: Instant) {
     match stage.kind {
         Permit => {
             stage.end(rival);
-            behind.has_its_turn(stage, struck);
+            behind.has_its_turn(stage, interrupted);
         }
         _ => {
-            behind.has_its_turn(stage, struck);
+            behind.has_its_turn(stage, interrupted);
             stage.end(rival);
         }
     }
 }
 
-/// Somebody else holds the lock, and the first in line is struck.
-fn head_struck(stage: &Stage, pool: &Connections, strike: impl FnOnce(u64, &dyn Fn() -> bool)) {
-    head_of_a_line(stage, pool, PATIENCE, |_| (), strike);
+/// Somebody else holds the lock, and the first in line is interrupted.
+fn head_interrupted(stage: &Stage, pool: &Connections, interrupt: impl FnOnce(u64, &dyn Fn() -> bool)) {
+    head_of_a_line(stage, pool, PATIENCE, |_| (), interrupt);
 }
 
 fn head_of_a_line(
@@ -300,7 +300,7 @@ fn head_of_a_line(
     pool: &Connections,
     timeout: Duration,
     prepare: impl FnOnce(&mut Checkout),
-    strike: impl FnOnce(u64, &dyn Fn() -> bool),
+    interrupt: impl FnOnce(u64, &dyn Fn() -> bool),
 ) {
     let rival = stage.rival();
     let (mut conn, own) = stage.checkout(pool);
@@ -311,21 +311,21 @@ fn head_of_a_line(
         stage.until_waiting(own);
         let behind = Behind::start(scope, stage);
         stage.until_in_state(behind.id, "User lock");
-        let struck = Instant::now();
-        strike(own, &|| head.is_finished());
+        let interrupted = Instant::now();
+        interrupt(own, &|| head.is_finished());
         joined(head);
-        serve(stage, behind, rival, struck);
+        serve(stage, behind, rival, interrupted);
     });
     stage.free_and_serves(conn, pool);
 }
 
 fn head_killed(stage: &Stage) {
-    head_struck(stage, &stage.pool(), |own, _| stage.kill(own));
+    head_interrupted(stage, &stage.pool(), |own, _| stage.kill(own));
 }
 
 /// Between two polls, a kill does nothing.
 fn heads_query_killed(stage: &Stage) {
-    head_struck(stage, &stage.pool(), |own, is_over| {
+    head_interrupted(stage, &stage.pool(), |own, is_over| {
         wait_until("the wait to be interrupted", || {
             stage.kill_query(own);
             is_over()
@@ -335,7 +335,7 @@ fn heads_query_killed(stage: &Stage) {
 
 fn head_reset(stage: &Stage) {
     let (network, pool) = network::network(stage);
-    head_struck(stage, &pool, |_, _| network.reset());
+    head_interrupted(stage, &pool, |_, _| network.reset());
 }
 
 fn head_silent(stage: &Stage) {

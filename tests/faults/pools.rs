@@ -11,7 +11,7 @@ use diesel::{
     sql_query,
 };
 
-use testkit::{backend::DbConnection, striking::Striking};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
 
 use crate::{
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
@@ -114,16 +114,16 @@ impl std::fmt::Debug for Hoard {
 }
 
 fn pool_that_keeps_removed_connections(stage: &Stage) {
-    let (hoard, proxy) = (Hoard::default(), Striking::to(stage.server.tcp_url()));
+    let (hoard, proxy) = (Hoard::default(), InterruptingProxy::to(stage.server.tcp_url()));
     let pool = Pool::builder().max_size(1).connection_customizer(Box::new(hoard.clone()));
     let pool = pool.build(Manager::new(proxy.url())).expect("a pool");
     let (mut conn, own) = stage.checkout(&pool);
     stage.section(&stage.lock(), &mut conn, |_| {
         // No release succeeds.
-        proxy.strike(u32::MAX, "RELEASE_LOCK(");
+        proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
         Result::Ok(())
     });
-    proxy.strike(0, "");
+    proxy.interrupt(0, "");
     stage.free_and_serves(conn, &pool);
     stage.check(hoard.0.lock().unwrap().len() == 1, "the connection was not kept");
     stage.until_gone(own);

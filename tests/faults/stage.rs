@@ -86,9 +86,9 @@ impl Stage {
         !self.server.product().is_mariadb()
     }
 
-    /// Whether `KILL QUERY` can strike so short a statement as a release. MariaDB hardly ever looks for a kill there, and
+    /// Whether `KILL QUERY` can interrupt so short a statement as a release. MariaDB hardly ever looks for a kill there, and
     /// on one processor the statement is over before the kill has its turn.
-    pub fn short_statements_are_struck(&self) -> bool {
+    pub fn short_statements_are_interrupted(&self) -> bool {
         self.is_mysql() && thread::available_parallelism().is_ok_and(|processors| processors.get() > 1)
     }
 

@@ -12,11 +12,11 @@ use diesel_named_lock::{
 use testkit::{
     backend::{AsyncDbConnection, Db},
     database::{Database, database},
+    interrupting::InterruptingProxy,
     nonblocking::{
         begin, number,
         polling::{connect_slowly_to, connect_to, is_marked, polled},
     },
-    striking::Striking,
     world::{SOON, assert_free_soon, fresh},
 };
 
@@ -90,18 +90,18 @@ async fn a_check_accepts_the_newest_token_only() {
 }
 
 #[tokio::test]
-async fn a_token_is_given_out_however_often_a_statement_is_struck() {
-    let (database, name) = (database_with_fences(), fresh("struck"));
-    let proxy = Striking::to(&database.tcp_url());
+async fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
+    let (database, name) = (database_with_fences(), fresh("interrupted"));
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
     let mut last = token(&mut conn, &name).await.unwrap();
     for (statement, times) in
         ["COMMIT", "INSERT INTO named_lock_fences", "LAST_INSERT_ID()"].iter().flat_map(|it| [1, 2, 9].map(|n| (it, n)))
     {
-        proxy.strike(times, statement);
+        proxy.interrupt(times, statement);
         let token = token(&mut conn, &name).await.unwrap_or_else(|error| panic!("{statement}, {times}: {error}"));
-        assert_eq!(proxy.struck(), times, "{statement}");
-        assert!(token > last, "{statement} struck {times} times: {token} after {last}");
+        assert_eq!(proxy.interrupted(), times, "{statement}");
+        assert!(token > last, "{statement} interrupted {times} times: {token} after {last}");
         last = token;
     }
 }

@@ -14,11 +14,11 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    interrupting::InterruptingProxy,
     nonblocking::{
         LONG, begin, drop_once, id, number,
         polling::{connect_slowly_to, connect_to, is_marked, polled},
     },
-    striking::Striking,
     world::{assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
 };
 
@@ -194,22 +194,26 @@ async fn without_a_ledger_a_job_says_so_before_the_work_and_one_that_needs_none_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_struck() {
+async fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
     let database = database_with_ledger();
-    let proxy = Striking::to(&database.tcp_url());
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
     for (statement, times) in
         ["FROM named_lock_ledger", "INSERT INTO named_lock_ledger", "UPDATE named_lock_ledger", "COMMIT"]
             .into_iter()
             .flat_map(|statement| [1, 9].map(|times| (statement, times)))
     {
-        let job = hourly("struck");
-        proxy.strike(times, statement);
-        assert_eq!(run(&job, &mut conn).await.unwrap(), RAN, "{statement} struck {times} times");
-        assert_eq!(proxy.struck(), times, "{statement}");
+        let job = hourly("interrupted");
+        proxy.interrupt(times, statement);
+        assert_eq!(run(&job, &mut conn).await.unwrap(), RAN, "{statement} interrupted {times} times");
+        assert_eq!(proxy.interrupted(), times, "{statement}");
         let last = last_run(&database, &job);
-        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} struck {times} times: {last:?}");
-        assert_eq!((last.runs, last.connection_id.get()), (1, id(&mut conn).await), "{statement} struck {times} times");
+        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} interrupted {times} times: {last:?}");
+        assert_eq!(
+            (last.runs, last.connection_id.get()),
+            (1, id(&mut conn).await),
+            "{statement} interrupted {times} times"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger};
-use testkit::{backend::DbConnection, striking::Striking};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
 
 use crate::database::*;
 
@@ -50,7 +50,7 @@ fn a_run_that_goes_on_is_running_for_the_job_and_for_its_key() {
 }
 
 #[test]
-fn it_is_whole_whatever_limit_the_session_has_and_also_after_a_strike() {
+fn it_is_whole_whatever_limit_the_session_has_and_also_after_an_interruption() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for number in 0..3 {
@@ -59,11 +59,11 @@ fn it_is_whole_whatever_limit_the_session_has_and_also_after_a_strike() {
     conn.batch_execute("SET sql_select_limit = 1").unwrap();
     assert_eq!(read_ledger(&mut conn).unwrap().len(), 6);
 
-    let proxy = Striking::to(&database.tcp_url());
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = diesel::Connection::establish(proxy.url()).expect("a connection");
-    proxy.strike(2, "FROM named_lock_ledger");
+    proxy.interrupt(2, "FROM named_lock_ledger");
     assert_eq!(read_ledger::<DbConnection>(&mut conn).unwrap().len(), 6);
-    assert_eq!(proxy.struck(), 2);
+    assert_eq!(proxy.interrupted(), 2);
 }
 
 #[test]

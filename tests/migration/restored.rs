@@ -5,7 +5,7 @@ use diesel_named_lock::{
     NamedLockExt,
     migration::{MigrationError, MigrationExt},
 };
-use testkit::{backend::DbConnection, clusters::start, ignoring::*, striking::Striking, world::*};
+use testkit::{backend::DbConnection, clusters::start, ignoring::*, interrupting::InterruptingProxy, world::*};
 
 use crate::stage::*;
 
@@ -82,16 +82,16 @@ fn variables_that_change_by_themselves_are_no_failure_on_another_server_with_a_b
 fn a_pool_that_ignores_the_mark_is_healthy_after_a_success_a_failure_and_a_failed_restore() {
     for (last_statement, interrupts) in [("DO 0", 0), ("NONSENSE", 0), ("DO 0", u32::MAX)] {
         let database = database();
-        let proxy = Striking::to(&database.tcp_url());
+        let proxy = InterruptingProxy::to(&database.tcp_url());
         let pool = ignoring_pool(proxy.url());
-        proxy.strike(interrupts, "SET SESSION foreign_key_checks");
+        proxy.interrupt(interrupts, "SET SESSION foreign_key_checks");
         let migrations = migrations(&[("1_one", &format!("SET foreign_key_checks = 0; {last_statement}"), "")]);
         match pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON) {
             Err(MigrationError::Failed { .. }) => assert_eq!(last_statement, "NONSENSE"),
             ran => assert_eq!(texts(ran.unwrap()), ["1"]),
         }
         assert_healthy(&pool);
-        assert_eq!(proxy.struck() > 0, interrupts > 0);
+        assert_eq!(proxy.interrupted() > 0, interrupts > 0);
         assert_eq!(number(&mut *pool.get().unwrap(), "SELECT @@foreign_key_checks AS number"), Some(1));
     }
 }

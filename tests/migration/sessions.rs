@@ -23,7 +23,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{Db, DbConnection},
-    striking::Striking,
+    interrupting::InterruptingProxy,
     world::*,
 };
 
@@ -32,7 +32,7 @@ use crate::stage::*;
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait for an
 /// answer that never comes, while the server waits for the next statement.
 #[test]
-fn a_batch_into_which_kill_query_strikes_ends_and_frees_the_lock() {
+fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
     const SIDE_BY_SIDE: u64 = 6;
     const ROUNDS: u64 = 8;
     let (outcomes, ended) = mpsc::channel();
@@ -51,19 +51,19 @@ fn a_batch_into_which_kill_query_strikes_ends_and_frees_the_lock() {
         }));
     }
     drop(outcomes);
-    let mut struck = 0;
+    let mut interrupted = 0;
     loop {
         match ended.recv_timeout(migration::IDLE_LIMIT + PATIENCE) {
             Ok(Ok(ran)) => assert_eq!(ran, ["1"]),
-            Ok(Err(MigrationError::Failed { .. })) => struck += 1,
+            Ok(Err(MigrationError::Failed { .. })) => interrupted += 1,
             Ok(Err(other)) => panic!("{other:?}"),
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
             Err(mpsc::RecvTimeoutError::Timeout) => panic!("a migration hangs"),
         }
     }
     threads.into_iter().for_each(|thread| thread.join().expect("no assertion failed"));
-    println!("{struck} batches were struck, {} waited in vain until the bound", hung.load(Ordering::SeqCst));
-    assert!(struck > 0);
+    println!("{interrupted} batches were interrupted, {} waited in vain until the bound", hung.load(Ordering::SeqCst));
+    assert!(interrupted > 0);
 }
 
 /// Returns the outcome, and after which time it came. `after` is how long the batch runs before.
@@ -72,7 +72,7 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let mut keeper = hold_elsewhere(&gate);
     assert_eq!(get_lock(&mut keeper.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
-    // What creates a table ends Diesel's transaction. The batch does not end before the strike, which could meet the release instead.
+    // What creates a table ends Diesel's transaction. The batch does not end before the interruption, which could meet the release instead.
     let up = format!("CREATE TABLE short (id INT);\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();
@@ -279,16 +279,16 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
 }
 
 #[test]
-fn migrations_run_however_often_a_statement_of_this_crate_is_struck() {
+fn migrations_run_however_often_a_statement_of_this_crate_is_interrupted() {
     for (statement, times) in
         ["DATABASE()", "COMMIT AND NO CHAIN", "SHOW SESSION", "UNLOCK"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t)))
     {
         let (database, migrations) = (database(), three_tables());
-        let proxy = Striking::to(&database.tcp_url());
+        let proxy = InterruptingProxy::to(&database.tcp_url());
         let mut conn = DbConnection::establish(proxy.url()).unwrap();
-        proxy.strike(times, statement);
+        proxy.interrupt(times, statement);
         let ran = conn.run_pending_migrations_locked(source(&migrations), SOON);
-        let ran = ran.unwrap_or_else(|error| panic!("{statement} struck {times} times: {error}"));
-        assert_eq!((texts(ran).len(), proxy.struck()), (3, times), "{statement}");
+        let ran = ran.unwrap_or_else(|error| panic!("{statement} interrupted {times} times: {error}"));
+        assert_eq!((texts(ran).len(), proxy.interrupted()), (3, times), "{statement}");
     }
 }

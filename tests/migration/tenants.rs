@@ -13,7 +13,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{Db, DbConnection},
-    striking::Striking,
+    interrupting::InterruptingProxy,
     world::*,
 };
 
@@ -58,12 +58,12 @@ fn the_statement_cache_stays_on_or_off_after_a_failed_statement() {
     // With the cache on, the application's query stays in the first database.
     for (size, expected) in [(CacheSize::Disabled, [0, 1]), (CacheSize::Unbounded, [0, 0])] {
         for statement in ["GET_LOCK(", "RELEASE_LOCK("] {
-            let proxy = Striking::to(&tenants[0].tcp_url());
+            let proxy = InterruptingProxy::to(&tenants[0].tcp_url());
             let mut conn = DbConnection::establish(proxy.url()).unwrap();
             conn.set_prepared_statement_cache_size(size);
-            proxy.strike(1, statement);
+            proxy.interrupt(1, statement);
             let _ = conn.with_named_lock(fresh("cache"), SOON, |_| Ok::<_, NamedLockError>(()));
-            assert_eq!(proxy.struck(), 1);
+            assert_eq!(proxy.interrupted(), 1);
             let counts = tenants.each_ref().map(|tenant| {
                 conn.batch_execute(&format!("USE {}", tenant.name)).unwrap();
                 goods::table.select(count_star()).get_result::<i64>(&mut conn).unwrap()

@@ -9,6 +9,7 @@ mod dropped_in_turn;
 #[cfg(feature = "bb8")]
 mod first_poll;
 mod guards;
+mod interrupted;
 mod mobc;
 mod out_of_sync;
 mod reentrant_in_transaction;
@@ -16,7 +17,6 @@ mod round_trips;
 mod sections;
 mod statements;
 mod storm;
-mod struck;
 mod watched;
 mod within;
 mod wrapper;

@@ -12,8 +12,8 @@ use diesel_async::async_connection_wrapper::AsyncConnectionWrapper;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 use testkit::{
     backend::AsyncDbConnection,
+    interrupting::InterruptingProxy,
     nonblocking::polling::for_the_driver,
-    striking::Striking,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, id, kill, number, server},
 };
 use tokio::task::spawn_blocking;
@@ -55,13 +55,13 @@ fn wrapped_a_panic_in_the_closure_releases_the_lock_and_the_connection_serves() 
 
 /// diesel-async sends no `ROLLBACK` after it.
 #[test]
-fn wrapped_a_transaction_whose_commit_is_struck_is_rolled_back() {
-    let (proxy, table) = (Striking::to(server().tcp_url()), fresh("commit"));
+fn wrapped_a_transaction_whose_commit_is_interrupted_is_rolled_back() {
+    let (proxy, table) = (InterruptingProxy::to(server().tcp_url()), fresh("commit"));
     let mut conn = Wrapper::establish(&for_the_driver(proxy.url())).expect("a wrapped connection");
     conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let written: Result<(), NamedLockError> = conn.with_named_lock_transaction(&*fresh("commit"), SOON, |conn| {
         conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;
-        proxy.strike(1, "COMMIT");
+        proxy.interrupt(1, "COMMIT");
         Ok(())
     });
     assert!(matches!(written, Err(NamedLockError::Database(_))), "{written:?}");

@@ -1,7 +1,7 @@
-//! An operator's question that `KILL QUERY` strikes is answered right or not at all.
+//! An operator's question that `KILL QUERY` interrupts is answered right or not at all.
 //!
-//! Servers answer some questions that were struck, without an error, as if there were nothing: a subquery of `EXISTS` that is
-//! struck is false.
+//! Servers answer some questions that were interrupted, without an error, as if there were nothing: a subquery of `EXISTS` that is
+//! interrupted is false.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -26,7 +26,7 @@ use crate::stage::*;
 /// How long a question is asked over and over.
 const LONG_ENOUGH: Duration = Duration::from_secs(3);
 
-/// Asks while another session strikes, as often as it can. `ask` returns whether it was answered.
+/// Asks while another session interrupts, as often as it can. `ask` returns whether it was answered.
 fn under_a_rain_of_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,
@@ -37,8 +37,8 @@ fn under_a_rain_of_kill_query(
     thread::scope(|scope| {
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
-                killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to strike");
-                // So that some of it is answered, and each statement is struck at some time: it lasts longer on a busy machine.
+                killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
+                // So that some of it is answered, and each statement is interrupted at some time: it lasts longer on a busy machine.
                 thread::sleep(Duration::from_micros(fastrand::u64(..1000 * (1 + start.elapsed().as_secs()))));
             }
         });
@@ -51,17 +51,17 @@ fn under_a_rain_of_kill_query(
 }
 
 #[test]
-fn a_list_that_kill_query_strikes_lacks_no_lock_and_says_of_none_that_it_is_not_listed() {
-    let (name, _) = scoped("struck");
+fn a_list_that_kill_query_interrupts_lacks_no_lock_and_says_of_none_that_it_is_not_listed() {
+    let (name, _) = scoped("interrupted");
     let elsewhere = hold_elsewhere(name.as_str());
     assert_lists_under_kill_query(operator(), connect(), &name, elsewhere.id);
 }
 
 #[test]
-fn a_performance_schema_that_kill_query_strikes_is_not_reported_as_switched_off() {
+fn a_performance_schema_that_kill_query_interrupts_is_not_reported_as_switched_off() {
     let server = start(&["--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON"]);
     let mut conn = connect_to(&server);
-    let name = LockName::new("struck").unwrap();
+    let name = LockName::new("interrupted").unwrap();
     get_lock(&mut conn, name.as_str(), 0);
     assert_lists_under_kill_query(connect_to(&server), connect_to(&server), &name, id(&mut conn));
 }
@@ -82,7 +82,7 @@ fn assert_lists_under_kill_query(mut conn: DbConnection, killer: DbConnection, n
 }
 
 #[test]
-fn a_report_that_kill_query_strikes_has_every_finding() {
+fn a_report_that_kill_query_interrupts_has_every_finding() {
     let mut conn = connect();
     let whole = server_report(&mut conn).unwrap();
     under_a_rain_of_kill_query(&mut conn, connect(), |conn| {
@@ -97,7 +97,7 @@ fn a_report_that_kill_query_strikes_has_every_finding() {
 #[test]
 fn a_holder_that_is_asked_for_under_kill_query_is_returned() {
     let mut conn = connect();
-    let (name, _) = scoped("struck");
+    let (name, _) = scoped("interrupted");
     let elsewhere = hold_elsewhere(name.as_str());
     under_a_rain_of_kill_query(&mut conn, connect(), |conn| {
         assert!(!name.is_free(conn).unwrap_or(false), "it is held");

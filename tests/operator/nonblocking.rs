@@ -11,11 +11,11 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::{AsyncDbConnection, Db},
+    interrupting::InterruptingProxy,
     nonblocking::{
         bb8_of, connect, id, number,
         polling::{connect_slowly_to, connect_to, is_marked, polled},
     },
-    striking::Striking,
     world::{self, SOON, assert_free_soon, fresh, hold_elsewhere, is_mysql, server, wait_until_waiting},
 };
 use tokio::time::timeout;
@@ -120,13 +120,13 @@ async fn an_account_without_the_privileges_gets_the_grant() {
 }
 
 #[tokio::test]
-async fn a_question_that_is_struck_is_asked_again() {
-    let proxy = Striking::to(server().tcp_url());
+async fn a_question_that_is_interrupted_is_asked_again() {
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, expected) = (connect_to(proxy.url()).await, server_report(&mut connect().await).await.unwrap());
     for (statement, times) in [("VERSION()", 1), ("SHOW VARIABLES", 9), ("CONNECTION_ID()", 2)] {
-        proxy.strike(times, statement);
+        proxy.interrupt(times, statement);
         assert_eq!(server_report(&mut conn).await.unwrap(), expected, "{statement}");
-        assert_eq!(proxy.struck(), times, "{statement}");
+        assert_eq!(proxy.interrupted(), times, "{statement}");
     }
 }
 

@@ -3,7 +3,7 @@
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 use crate::stage::*;
 
@@ -30,16 +30,16 @@ fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {
     assert_all_free(&name, 1);
 }
 
-fn strike_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&Outcome<()>) -> bool) {
-    let proxy = Striking::to(server().tcp_url());
+fn interrupt_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&Outcome<()>) -> bool) {
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let own = id(&mut conn);
     for sql in statements {
         for times in [1, 2, 5, 9] {
-            proxy.strike(times, sql);
+            proxy.interrupt(times, sql);
             let outcome = lock.run(&mut conn, |_| Outcome::Ok(()));
-            assert!(proxy.struck() > 0, "{sql} was never sent");
-            proxy.strike(0, "");
+            assert!(proxy.interrupted() > 0, "{sql} was never sent");
+            proxy.interrupt(0, "");
             assert!(is_expected(&outcome), "{times} times {sql}: {outcome:?}");
             assert_eq!(id(&mut conn), own, "{times} times {sql}");
             lock.run(&mut conn, |_| Outcome::Ok(())).unwrap();
@@ -48,16 +48,16 @@ fn strike_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&Outc
 }
 
 #[test]
-fn a_struck_statement_costs_a_section_its_permit_at_most() {
-    let name = fresh("struck");
+fn an_interrupted_statement_costs_a_section_its_permit_at_most() {
+    let name = fresh("interrupted");
     let is_interrupted = |outcome: &Outcome<()>| matches!(outcome, Err(NamedLockError::Interrupted { .. }));
     let lock = SharedLock::new(&*name).unwrap();
     for lock in [permits(&name, 2).permit(), permits(&name, 2).permits(2).unwrap(), lock.shared()] {
-        strike_each(&lock, &["FIELD(CONNECTION_ID()"], is_interrupted);
-        strike_each(&lock, &["RELEASE_LOCK(UNHEX(CONVERT(? USING ascii))), "], Outcome::is_ok);
+        interrupt_each(&lock, &["FIELD(CONNECTION_ID()"], is_interrupted);
+        interrupt_each(&lock, &["RELEASE_LOCK(UNHEX(CONVERT(? USING ascii))), "], Outcome::is_ok);
     }
-    strike_each(&permits(&name, 2).permits(2).unwrap(), &["SLEEP("], is_interrupted);
-    strike_each(&lock.exclusive(), &["GET_LOCK("], is_interrupted);
-    strike_each(&lock.exclusive(), &["RELEASE_LOCK("], Outcome::is_ok);
+    interrupt_each(&permits(&name, 2).permits(2).unwrap(), &["SLEEP("], is_interrupted);
+    interrupt_each(&lock.exclusive(), &["GET_LOCK("], is_interrupted);
+    interrupt_each(&lock.exclusive(), &["RELEASE_LOCK("], Outcome::is_ok);
     assert_all_free(&name, 2);
 }

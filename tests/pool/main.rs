@@ -4,12 +4,12 @@ mod events;
 mod group_confirmation;
 mod guards;
 mod hand_off;
+mod interrupted;
 mod line;
 mod nested;
 #[cfg(all(feature = "bb8", feature = "deadpool"))]
 mod nonblocking;
 mod queueing;
 mod stale;
-mod struck;
 mod timeouts;
 mod ways_out;

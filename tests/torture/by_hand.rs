@@ -22,7 +22,7 @@ use crate::{
     subject::Subject,
 };
 
-/// On MariaDB 10.5, `KILL QUERY` strikes no statement that does not wait: so one that is to be struck waits.
+/// On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait: so one that is to be interrupted waits.
 const PAUSE: &str = ", SLEEP(0.0005)";
 
 #[derive(QueryableByName)]
@@ -118,10 +118,10 @@ fn ask_for_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
 pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> bool {
     let mut held = true;
     for name in names.iter().rev() {
-        let pause = if locking == Locking::KilledWhenStruck { PAUSE } else { "" };
+        let pause = if locking == Locking::KilledWhenInterrupted { PAUSE } else { "" };
         let query = sql_query(format!("SELECT RELEASE_LOCK(?) AS answer{pause}")).bind::<Text, _>(name.as_ref());
         let answer = query.get_result::<Answer>(conn).map(|row| row.answer);
-        if answer.is_err() && locking == Locking::KilledWhenStruck {
+        if answer.is_err() && locking == Locking::KilledWhenInterrupted {
             let _ = conn.batch_execute("KILL CONNECTION_ID()");
         }
         held &= locking == Locking::AnswersIgnored || !matches!(answer, Ok(Some(0) | None));

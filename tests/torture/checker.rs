@@ -147,7 +147,7 @@ fn missing_updates(history: &History) -> Vec<Violation> {
 /// A caller that was let wait too long, or was told what can't be.
 fn misled(report: &Report, history: &History) -> Option<Violation> {
     let Report { connection, timeout, waited, outcome, within, .. } = *report;
-    let unharmed = connection.is_some_and(|id| !history.struck.contains(&id));
+    let unharmed = connection.is_some_and(|id| !history.interrupted.contains(&id));
     let alive = connection.is_some_and(|id| !history.ended.contains(&id) && !healthy::was_killed_at_grant(history, id));
     let (kind, what) = match outcome {
         _ if waited > timeout.map_or(FOREVER, |timeout| timeout + BOUND) => (Kind::NeverWoken, "it waited too long"),
@@ -158,7 +158,7 @@ fn misled(report: &Report, history: &History) -> Option<Violation> {
             (Kind::Unprovoked, "nobody has harmed its session")
         }
         Outcome::Lost | Outcome::Broken if alive => {
-            (Kind::Unprovoked, "nothing but `KILL QUERY` has struck its session")
+            (Kind::Unprovoked, "nothing but `KILL QUERY` has interrupted its session")
         }
         _ => return None,
     };

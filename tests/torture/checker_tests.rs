@@ -101,13 +101,13 @@ pub fn trials() -> Vec<Trial> {
         trial("a_lock_lost_by_a_killed_session", ended(told(lost.clone())), &[]),
         trial(
             "a_lock_lost_by_kill_query",
-            History { struck: [FIRST].into(), ..told(lost.clone()) },
+            History { interrupted: [FIRST].into(), ..told(lost.clone()) },
             &[Kind::Unprovoked],
         ),
         trial("a_lock_lost_by_a_doubtful_grant", History { reports: vec![lost], ..killed(true) }, &[]),
         trial(
             "more_interrupted_than_killed",
-            History { struck: [FIRST].into(), ..told(interrupted) },
+            History { interrupted: [FIRST].into(), ..told(interrupted) },
             &[Kind::Unprovoked],
         ),
         trial("a_lock_held_before", told(held), &[Kind::Leak]),
@@ -150,7 +150,7 @@ fn told(report: Report) -> History {
 /// By itself, after nothing but `KILL QUERY`.
 fn killed(at_grant: bool) -> History {
     let killed = vec![Killed { connection: FIRST, at_grant, last: vec!["SELECT 1".to_owned()] }];
-    History { struck: [FIRST].into(), killed, ..gone() }
+    History { interrupted: [FIRST].into(), killed, ..gone() }
 }
 
 fn killed_after_section(reported: &[u64]) -> History {
@@ -159,7 +159,7 @@ fn killed_after_section(reported: &[u64]) -> History {
 
 /// The tormentor has killed its session.
 fn ended(history: History) -> History {
-    History { struck: [FIRST].into(), ended: [FIRST].into(), ..history }
+    History { interrupted: [FIRST].into(), ended: [FIRST].into(), ..history }
 }
 
 fn gone() -> History {

@@ -1,4 +1,4 @@
-//! No healthy session is killed because statements were struck.
+//! No healthy session is killed because statements were interrupted.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,7 +10,7 @@ use crate::{
 /// So many of a session's sections are shown.
 const SHOWN: usize = 3;
 
-/// Sessions that nothing but `KILL QUERY` has struck, and that were killed from within, or were closed by their pool.
+/// Sessions that nothing but `KILL QUERY` has interrupted, and that were killed from within, or were closed by their pool.
 pub fn killed(history: &History) -> Vec<Violation> {
     let reports = reports(history);
     let of = |connection: u64, what: String| {
@@ -18,8 +18,9 @@ pub fn killed(history: &History) -> Vec<Violation> {
         let last = &reports[reports.len().saturating_sub(SHOWN)..];
         last.iter().fold(Violation::new(Kind::HealthyKilled, what), Violation::with)
     };
-    let struck =
-        |connection: &u64| if history.struck.contains(connection) { "nothing but `KILL QUERY`" } else { "nothing" };
+    let interrupted = |connection: &u64| {
+        if history.interrupted.contains(connection) { "nothing but `KILL QUERY`" } else { "nothing" }
+    };
     let killed: HashSet<u64> = history.killed.iter().map(|killed| killed.connection).collect();
     // A `NamedLockPool` kills the session after a panic, because nobody knows what the closure has left in it.
     let panicked = history.reports.iter().filter(|report| report.in_turn && report.outcome == Outcome::Panicked);
@@ -30,7 +31,10 @@ pub fn killed(history: &History) -> Vec<Violation> {
     let excused: HashSet<u64> = cut_short.map(|event| event.connection).chain(panicked.iter().copied()).collect();
     let is_needless = |killed: &&Killed| !killed.at_grant && !excused.contains(&killed.connection);
     let from_within = healthy(history).filter(is_needless).map(|Killed { connection, last, .. }| {
-        let what = format!("connection {connection} was killed from within, and {} had struck it", struck(connection));
+        let what = format!(
+            "connection {connection} was killed from within, and {} had interrupted it",
+            interrupted(connection)
+        );
         last.iter().fold(of(*connection, what), Violation::with)
     });
     let given_up: HashSet<u64> = history.given_up.iter().map(|given_up| given_up.connection).collect();
@@ -38,16 +42,17 @@ pub fn killed(history: &History) -> Vec<Violation> {
     let is_accounted_for = |id: &u64| accounted_for.iter().any(|known| known.contains(id));
     let is_closed = |gone: &&Gone| !is_accounted_for(&gone.connection);
     let closed = history.gone.iter().filter(is_closed).map(|Gone { connection, process, life }| {
-        let struck = struck(connection);
-        let what =
-            format!("connection {connection} of process {process} (life {life}) is gone, and {struck} had struck it");
+        let interrupted = interrupted(connection);
+        let what = format!(
+            "connection {connection} of process {process} (life {life}) is gone, and {interrupted} had interrupted it"
+        );
         let closed = history.closed.iter().filter(|closed| closed.connection == *connection);
         closed.flat_map(|closed| &closed.last).fold(of(*connection, what), Violation::with)
     });
     from_within.chain(closed).collect()
 }
 
-/// How many of them were struck at the moment of a grant: the one exception.
+/// How many of them were interrupted at the moment of a grant: the one exception.
 pub fn killed_at_grant(history: &History) -> usize {
     healthy(history).filter(|killed| killed.at_grant).count()
 }

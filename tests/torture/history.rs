@@ -118,7 +118,7 @@ pub struct Counter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {
     pub connection: u64,
-    /// Its acquire was struck at the moment of the grant. Then nobody can tell whether an outer section holds the lock.
+    /// Its acquire was interrupted at the moment of the grant. Then nobody can tell whether an outer section holds the lock.
     pub at_grant: bool,
     /// The last statements before.
     pub last: Vec<String>,
@@ -156,7 +156,7 @@ pub struct History {
     pub counters: Vec<Counter>,
     pub reports: Vec<Report>,
     /// The sessions that the tormentor has aimed at.
-    pub struck: HashSet<u64>,
+    pub interrupted: HashSet<u64>,
     /// Those of them that it has killed.
     pub ended: HashSet<u64>,
     /// How many `KILL` it has sent.

@@ -33,8 +33,8 @@ pub enum Locking {
     ReleasedBeforeCommit,
     /// After an error, of the acquire or of the release, nothing is released.
     ErrorsTakenForNotHeld,
-    /// A release that is struck once is not asked for again: the session is killed.
-    KilledWhenStruck,
+    /// A release that is interrupted once is not asked for again: the session is killed.
+    KilledWhenInterrupted,
     /// What the server answers to `GET_LOCK` is not looked at.
     AnswersIgnored,
     /// There is one slot more than there are permits.

@@ -91,7 +91,11 @@ fn main() -> ExitCode {
         wrong("checker_finds_a_skipped_release", Locking::ReleaseSkipped, Kind::Leak),
         wrong("checker_finds_a_release_before_the_commit", Locking::ReleasedBeforeCommit, Kind::LostUpdate),
         wrong("checker_finds_errors_taken_for_not_held", Locking::ErrorsTakenForNotHeld, Kind::Leak),
-        wrong("checker_finds_a_session_killed_after_one_strike", Locking::KilledWhenStruck, Kind::HealthyKilled),
+        wrong(
+            "checker_finds_a_session_killed_after_one_interruption",
+            Locking::KilledWhenInterrupted,
+            Kind::HealthyKilled,
+        ),
         wrong("checker_finds_ignored_answers", Locking::AnswersIgnored, Kind::Overlap),
         wrong("checker_finds_one_permit_too_many", Locking::OnePermitTooMany, Kind::Overlap),
         wrong("checker_finds_a_turnstile_that_is_kept", Locking::TurnstileKept, Kind::Leak),
@@ -143,11 +147,11 @@ fn finds_unavailability(seed: u64) -> Result<(), Failed> {
 
 /// Runs the same workload with a locking that is wrong.
 fn finds(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed> {
-    // On one CPU, a strike seldom meets the moment that matters.
+    // On one CPU, an interruption seldom meets the moment that matters.
     const ATTEMPTS: u64 = 20;
 
     let (means, sections) = match locking {
-        Locking::ErrorsTakenForNotHeld | Locking::KilledWhenStruck => (Means::Queries, 5_000),
+        Locking::ErrorsTakenForNotHeld | Locking::KilledWhenInterrupted => (Means::Queries, 5_000),
         locking if locking.is_of_permits() => (Means::None, 500),
         _ => (Means::None, 1_000),
     };

@@ -15,7 +15,7 @@ use crate::{message::Message, witness::Witness};
 
 /// Like Diesel's `ConnectionManager`, but only this crate can make the pool close a healthy connection.
 ///
-/// Diesel's closes one if `KILL QUERY` strikes its test at check-out, or if a thread that panics checks it in.
+/// Diesel's closes one if `KILL QUERY` interrupts its test at check-out, or if a thread that panics checks it in.
 #[derive(Debug)]
 pub struct Manager {
     url: String,
@@ -46,7 +46,7 @@ impl ManageConnection for Manager {
     }
 
     fn is_valid(&self, conn: &mut MysqlConnection) -> Result<(), r2d2::Error> {
-        // Not Diesel's `ping`, which is a cached statement: struck, it would hang at its next use with libmariadb.
+        // Not Diesel's `ping`, which is a cached statement: interrupted, it would hang at its next use with libmariadb.
         until_answered(|| sql_query(PING).execute(conn)).map(drop).map_err(r2d2::Error::QueryError)
     }
 
@@ -64,7 +64,7 @@ pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
     Ok((conn, id))
 }
 
-/// `KILL QUERY` may strike some in a row.
+/// `KILL QUERY` may interrupt some in a row.
 pub fn until_answered<T>(mut ask: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
     const ATTEMPTS: u32 = 30;
     const AT_ONCE: u32 = 3;

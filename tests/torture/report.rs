@@ -63,7 +63,7 @@ impl Summary {
         list(&faults);
         println!("killed      {} healthy sessions", self.violations.iter().filter(is_healthy_killed).count());
         println!(
-            "{:>18}  whose acquire was struck at the moment of the grant",
+            "{:>18}  whose acquire was interrupted at the moment of the grant",
             healthy::killed_at_grant(&self.history)
         );
         let given_up = &self.history.given_up;

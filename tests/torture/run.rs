@@ -80,7 +80,7 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
         closed: mem::take(&mut crew.closed),
         gone: mem::take(&mut crew.gone),
         given_up: mem::take(&mut crew.given_up),
-        struck: tormentor.struck,
+        interrupted: tormentor.interrupted,
         ended: tormentor.ended,
         kills: tormentor.kills,
         ..tables::load(&mut tormentor.conn)?
@@ -129,7 +129,7 @@ fn torment(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> R
         let planned = schedule.next_fault();
         thread::sleep(planned.after);
         if settings.means != Means::None {
-            tormentor.strike(planned, crew)?;
+            tormentor.interrupt(planned, crew)?;
         }
         crew.listen();
         check_availability(settings, tormentor, crew)?;

@@ -1,4 +1,4 @@
-//! Which fault comes when, and whom it strikes: all of it from the seed.
+//! Which fault comes when, and whom it hits: all of it from the seed.
 
 use std::{fmt, time::Duration};
 
@@ -19,7 +19,7 @@ pub enum Fault {
     StopServer,
 }
 
-/// Which sessions a fault is for. If there is none at the moment, it strikes any.
+/// Which sessions a fault is for. If there is none at the moment, it hits any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Aim {
     Any,
@@ -37,8 +37,8 @@ pub struct Planned {
     pub victim: usize,
     /// For how long, if that matters.
     pub time: Duration,
-    /// How many strikes make a burst.
-    pub strikes: usize,
+    /// How many interruptions make a burst.
+    pub interrupts: usize,
     /// At most, between two of them.
     pub gap: Duration,
 }
@@ -73,7 +73,7 @@ impl Schedule {
                 0 => self.rng.u64(300..1_200),
                 _ => self.rng.u64(5..150),
             }),
-            strikes: self.rng.usize(2..=9),
+            interrupts: self.rng.usize(2..=9),
             gap: Duration::from_micros(self.rng.u64(..400)),
         }
     }

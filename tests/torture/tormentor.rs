@@ -33,7 +33,7 @@ pub struct Tormentor {
     server: u32,
     /// How many of each fault were done.
     pub done: BTreeMap<Fault, usize>,
-    pub struck: HashSet<u64>,
+    pub interrupted: HashSet<u64>,
     /// Those of them that were killed.
     pub ended: HashSet<u64>,
     /// How many `KILL` were sent.
@@ -48,19 +48,19 @@ struct Session {
 
 impl Tormentor {
     pub fn new(conn: MysqlConnection, server: u32) -> Self {
-        Self { conn, server, done: BTreeMap::new(), struck: HashSet::new(), ended: HashSet::new(), kills: 0 }
+        Self { conn, server, done: BTreeMap::new(), interrupted: HashSet::new(), ended: HashSet::new(), kills: 0 }
     }
 
     pub fn done(&self) -> usize {
         self.done.values().sum()
     }
 
-    pub fn strike(&mut self, planned: Planned, crew: &mut Crew) -> io::Result<()> {
-        let Planned { fault, victim, time, strikes, gap, .. } = planned;
+    pub fn interrupt(&mut self, planned: Planned, crew: &mut Crew) -> io::Result<()> {
+        let Planned { fault, victim, time, interrupts, gap, .. } = planned;
         let done = match fault {
             Fault::KillConnection(aim) => self.kill_connection(aim, victim),
             Fault::KillQuery(aim) => self.kill_query(aim, victim, 1),
-            Fault::Burst(aim) => self.burst(aim, victim, strikes, gap),
+            Fault::Burst(aim) => self.burst(aim, victim, interrupts, gap),
             Fault::Rain(aim) => self.kill_query(aim, victim, DROPS),
             Fault::Grant => self.kill_at_grant(victim),
             Fault::KillWorker => crew.replace(victim).map(|()| true)?,
@@ -80,7 +80,7 @@ impl Tormentor {
         Ok(())
     }
 
-    /// Whether it struck. Noted before the fact: what it does is told at once.
+    /// Whether the fault was injected. Noted before the fact: what it does is told at once.
     fn kill_connection(&mut self, aim: Aim, victim: usize) -> bool {
         let Some(id) = self.choose(aim, victim) else { return false };
         self.ended.insert(id);
@@ -94,9 +94,9 @@ impl Tormentor {
     }
 
     /// With pauses, in which the victim gets to its next statement.
-    fn burst(&mut self, aim: Aim, victim: usize, strikes: usize, gap: Duration) -> bool {
+    fn burst(&mut self, aim: Aim, victim: usize, interrupts: usize, gap: Duration) -> bool {
         let Some(id) = self.choose(aim, victim) else { return false };
-        (0..strikes).all(|_| {
+        (0..interrupts).all(|_| {
             thread::sleep(gap);
             self.kill(&format!("KILL QUERY {id}"), &[id], 1)
         })
@@ -111,12 +111,12 @@ impl Tormentor {
     }
 
     fn kill(&mut self, sql: &str, victims: &[u64], times: usize) -> bool {
-        self.struck.extend(victims);
+        self.interrupted.extend(victims);
         self.kills += times;
         self.conn.batch_execute(sql).is_ok()
     }
 
-    /// Takes a lock like everybody else, until others wait for it; then lets one of them have it, and strikes.
+    /// Takes a lock like everybody else, until others wait for it; then lets one of them have it, and interrupts.
     fn kill_at_grant(&mut self, victim: usize) -> bool {
         let locks = busy_locks();
         let name = locks[victim % locks.len()];
@@ -129,8 +129,8 @@ impl Tormentor {
         let waiters = self.sessions(Aim::Waiter, victim).unwrap_or_default();
         // Some hundreds of microseconds go by until the waiter wakes up: so many, about, the server counts to.
         let count = victim / locks.len() % 64 * 1_000;
-        let strike: String = waiters.iter().map(|id| format!("KILL QUERY {id};")).collect();
-        let sql = format!("DO RELEASE_LOCK('{name}'); DO BENCHMARK({count}, 1); {strike}");
+        let interrupt: String = waiters.iter().map(|id| format!("KILL QUERY {id};")).collect();
+        let sql = format!("DO RELEASE_LOCK('{name}'); DO BENCHMARK({count}, 1); {interrupt}");
         self.kill(&sql, &waiters, waiters.len()) && !waiters.is_empty()
     }
 

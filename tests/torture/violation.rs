@@ -20,7 +20,7 @@ pub enum Kind {
     TooEarly,
     /// A section failed on a session that nobody had harmed.
     Unprovoked,
-    /// A session was killed or closed although nothing but `KILL QUERY` had struck it.
+    /// A session was killed or closed although nothing but `KILL QUERY` had interrupted it.
     HealthyKilled,
     /// No section of a process succeeded for too long, although every fault is brief.
     NoRecovery,

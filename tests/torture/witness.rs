@@ -97,7 +97,7 @@ impl Witness {
         sent.text += &error.map_or_else(String::new, |error| format!("{FAILED}{error}"));
     }
 
-    /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was struck: deadpool drops it
+    /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was interrupted: deadpool drops it
     /// then.
     fn is_tested(&self) -> bool {
         let is_answered = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
@@ -132,7 +132,7 @@ impl Witness {
     fn holds(&self, get_lock: &str) -> bool {
         let is_asked_for =
             |name: &&str| get_lock.contains(*name) || get_lock.contains(&format!("{:?}", name.as_bytes()));
-        // On a connection of its own each time, which the tormentor may strike, too.
+        // On a connection of its own each time, which the tormentor may interrupt, too.
         let held = until_answered(|| {
             let broken = |error: ConnectionError| Error::QueryBuilderError(error.into());
             let mut conn = MysqlConnection::establish(&self.url).map_err(broken)?;
@@ -195,14 +195,14 @@ impl Instrumentation for Witness {
 /// A check-out that ends between two attempts of the pool's test ends in that test, too.
 pub fn trial() -> Trial {
     Trial::test("witness_on_check_outs_that_end_in_the_test_of_their_connection", || {
-        let struck = Error::QueryBuilderError("struck".into());
+        let interrupted = Error::QueryBuilderError("interrupted".into());
         let begun: &[Option<Option<&Error>>] = &[None];
         for (sent, is_tested) in [
             (begun, true),
-            (&[Some(Some(&struck))], true),
-            (&[Some(Some(&struck)), None], true),
+            (&[Some(Some(&interrupted))], true),
+            (&[Some(Some(&interrupted)), None], true),
             (&[Some(None)], false),
-            (&[Some(Some(&struck)), Some(None)], false),
+            (&[Some(Some(&interrupted)), Some(None)], false),
         ] {
             // Not dropped: it would tell that its connection is closed.
             let mut witness = ManuallyDrop::new(Witness::new(0, ""));

@@ -189,7 +189,7 @@ impl Planner {
     fn timeout(&mut self) -> Option<Duration> {
         let timeout = match self.rng.u32(..100) {
             0..10 => Some(Duration::ZERO),
-            // As long as others hold the lock: it strikes at the moment of the grant.
+            // As long as others hold the lock: it interrupts at the moment of the grant.
             10..35 => Some(Duration::from_millis(self.rng.u64(1..=12))),
             35..45 => Some(Duration::from_millis(self.rng.u64(1..=900))),
             45..90 => Some(Duration::from_secs(self.rng.u64(1..=2))),

@@ -65,9 +65,9 @@ where
 /// Returns an error only if a savepoint stays.
 async fn roll_back<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     let Ok(depth) = status::depth(conn) else { return Ok(()) };
-    let Err(struck) = C::TransactionManager::rollback_transaction(conn).await else { return Ok(()) };
+    let Err(interruption) = C::TransactionManager::rollback_transaction(conn).await else { return Ok(()) };
     if status::depth(conn).is_ok() {
-        return Err(struck);
+        return Err(interruption);
     }
     if depth == 1 && roll_back_plainly::<Nonblocking, C>(conn).await.is_ok() {
         status::set_no_transaction(conn);

@@ -61,27 +61,27 @@ fn whatever_a_server_answers_no_permit_is_ok_without_a_confirmed_release_and_no_
 
 /// A section that does not wait tries more than once. The first answer tells that it holds nothing.
 #[test]
-fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_was_struck() {
+fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_was_interrupted() {
     let case = Case { before: Before::Passing, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };
     let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
         assert_slots(play, case, work, ended);
-        let first_was_struck = matches!(play.said.first(), Some(Said::GetLock(_, None)));
-        assert!(first_was_struck || !was_killed(play), "{work:?}: {ended:?}\n{:?}", play.said);
+        let first_was_interrupted = matches!(play.said.first(), Some(Said::GetLock(_, None)));
+        assert!(first_was_interrupted || !was_killed(play), "{work:?}: {ended:?}\n{:?}", play.said);
     };
-    assert!(run_each(&[case], Plays::Strikes { in_a_row: 12 }, |_| 6, check) > 100);
+    assert!(run_each(&[case], Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
 
 /// But for slots that were granted by a statement which then failed, if it is not known whose they are.
 #[test]
-fn no_healthy_session_is_killed_because_statements_for_slots_were_struck() {
+fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() {
     let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
         assert_slots(play, case, work, ended);
         // The first statement finds out what the session holds already.
         let first = play.said.iter().find(|said| **said != Said::Else);
-        let first_was_struck = matches!(first, Some(Said::GetLock(_, None)));
+        let first_was_interrupted = matches!(first, Some(Said::GetLock(_, None)));
         let is_exclusive = case.slots == Some(Wanted::All);
-        let was_struck = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
-        let in_doubt = first_was_struck || is_exclusive && play.said.iter().any(was_struck);
+        let was_interrupted = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
+        let in_doubt = first_was_interrupted || is_exclusive && play.said.iter().any(was_interrupted);
         assert!(in_doubt || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
         let mut holders: Vec<_> = play.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
         if was_killed(play) || work == Some(Work::Unlocks) {
@@ -89,7 +89,7 @@ fn no_healthy_session_is_killed_because_statements_for_slots_were_struck() {
         }
         assert_eq!(holders, Vec::from_iter(case.held_before()), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
     };
-    assert!(run_each(&CASES, Plays::Strikes { in_a_row: 12 }, |_| 6, check) > 30_000);
+    assert!(run_each(&CASES, Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 30_000);
 }
 
 #[test]

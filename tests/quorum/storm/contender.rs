@@ -212,7 +212,7 @@ impl Contender {
 
 /// Why a section has failed.
 enum Failed {
-    /// A statement was struck, or the closure was to fail.
+    /// A statement was interrupted, or the closure was to fail.
     Work,
     Lock(QuorumError),
 }

@@ -88,7 +88,7 @@ fn storm(ok: usize) -> Report {
     let mut shown = 0;
     while watch.ok < ok || (watch.ok < 100 * ok && (watch.lost == 0 || !tormentor.has_done_each())) {
         sleep(PACE.mul_f64(2.0 * fastrand::f64()));
-        tormentor.strike();
+        tormentor.interrupt();
         watch.look();
         if watch.ok >= shown + 1_000 {
             shown = watch.ok;

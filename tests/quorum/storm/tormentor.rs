@@ -68,7 +68,7 @@ pub struct Tormentor {
     crew: Arc<Crew>,
     /// What is left of a round.
     planned: Vec<Fault>,
-    /// Those that have struck.
+    /// Those that have interrupted.
     pub done: BTreeMap<Fault, usize>,
     hands: Vec<JoinHandle<()>>,
 }
@@ -83,14 +83,14 @@ impl Tormentor {
         self.done.values().all(|count| *count > 0)
     }
 
-    pub fn strike(&mut self) {
+    pub fn interrupt(&mut self) {
         if self.planned.is_empty() {
             self.planned = ROUND.iter().flat_map(|(fault, count)| std::iter::repeat_n(*fault, *count)).collect();
             fastrand::shuffle(&mut self.planned);
         }
         let Some(fault) = self.planned.pop() else { return };
         self.hands.retain(|hand| !hand.is_finished());
-        let has_struck = match fault {
+        let has_interrupted = match fault {
             Fault::KillServers(count) => self.treat(count, |server| {
                 kill_9(server);
                 thread::sleep(Duration::from_millis(fastrand::u64(..1_000)));
@@ -115,7 +115,7 @@ impl Tormentor {
                 true
             }
         };
-        if has_struck {
+        if has_interrupted {
             *self.done.entry(fault).or_default() += 1;
         }
     }
@@ -152,9 +152,9 @@ impl Tormentor {
         }
         let mut look = || conns.iter_mut().map(|conn| self.session(conn, aim)).collect::<Option<Vec<_>>>();
         let Some(sessions) = (0..LOOKS).find_map(|_| look()) else { return false };
-        let strikes = conns.iter_mut().zip(sessions);
-        let struck = strikes.map(|(conn, session)| conn.batch_execute(&format!("{kill} {session}")).is_ok());
-        struck.filter(|has_struck| *has_struck).count() == count
+        let interrupts = conns.iter_mut().zip(sessions);
+        let interrupted = interrupts.map(|(conn, session)| conn.batch_execute(&format!("{kill} {session}")).is_ok());
+        interrupted.filter(|has_interrupted| *has_interrupted).count() == count
     }
 
     fn session(&self, conn: &mut DbConnection, aim: Aim) -> Option<i64> {

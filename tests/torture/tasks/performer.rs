@@ -212,7 +212,7 @@ impl TaskPerformer<'_> {
         Message::GivenUp(GivenUp { connection, free_after }).send();
     }
 
-    /// `None` if the one that looks was struck.
+    /// `None` if the one that looks was interrupted.
     fn holds_any(self, looks: &mut Option<MysqlConnection>, connection: u64) -> Option<bool> {
         let mut conn = looks.take().or_else(|| MysqlConnection::establish(self.url).ok())?;
         let held = look::holds_any(&mut conn, connection, all_locks()).ok()?;

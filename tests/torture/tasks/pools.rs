@@ -24,7 +24,7 @@ pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 /// Asks again after an error. No function: its closure would make the futures of callers with any connection not `Send`.
 macro_rules! until_answered {
     ($ask:expr) => {{
-        // `KILL` may strike so many attempts in a row.
+        // `KILL` may interrupt so many attempts in a row.
         let mut left = 30;
         loop {
             left -= 1;
@@ -52,7 +52,7 @@ pub fn deadpool(orders: &Orders) -> Deadpool {
     deadpool::Pool::builder(manager(orders)).max_size(orders.connections as usize).build().expect("a pool")
 }
 
-/// Diesel's own ping, struck by `KILL QUERY`, would close a healthy connection.
+/// Diesel's own ping, interrupted by `KILL QUERY`, would close a healthy connection.
 fn manager(orders: &Orders) -> AsyncDieselConnectionManager<AsyncMysqlConnection> {
     let mut config = ManagerConfig::default();
     config.custom_setup = Box::new(|url| Box::pin(connect(url.to_owned())));

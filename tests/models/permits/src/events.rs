@@ -25,7 +25,7 @@ pub enum What {
     Reenter,
     DeadlinePasses,
     /// `KILL QUERY`. The answer is lost, and what the statement has done so far stays.
-    Strike,
+    Interrupt,
     /// `KILL` of the session.
     Kill,
 }
@@ -41,7 +41,7 @@ impl Model for Scenario {
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
         for client in state.clients().filter(|client| !self.has_idle_twin(state, *client)) {
             let found = self.free_slots(state, client).into_iter().map(What::Find);
-            let others = [What::Step, What::Reenter, What::DeadlinePasses, What::Strike, What::Kill];
+            let others = [What::Step, What::Reenter, What::DeadlinePasses, What::Interrupt, What::Kill];
             let may_happen = others.into_iter().filter(|what| self.may_happen(state, client, *what));
             events.extend(found.chain(may_happen).map(|what| Event { client, what }));
         }
@@ -60,11 +60,11 @@ impl Model for Scenario {
                 state.server.stop_waiting(client);
                 state.phases[client] = clean(&state, client, End::TimedOut);
             }
-            What::Strike => {
+            What::Interrupt => {
                 state.faults_left -= 1;
                 state.server.stop_waiting(client);
-                let struck = state.phases[client].statement(self.is_exclusive(client)).unwrap();
-                state.phases[client] = Phase::Asking(struck);
+                let interrupted = state.phases[client].statement(self.is_exclusive(client)).unwrap();
+                state.phases[client] = Phase::Asking(interrupted);
             }
             What::Kill => {
                 state.faults_left -= 1;
@@ -103,7 +103,9 @@ impl Scenario {
                 };
                 self.deadlines && is_alive && waits
             }
-            What::Strike => state.faults_left > 0 && is_alive && phase.statement(self.is_exclusive(client)).is_some(),
+            What::Interrupt => {
+                state.faults_left > 0 && is_alive && phase.statement(self.is_exclusive(client)).is_some()
+            }
             What::Kill => state.faults_left > 0 && is_alive && !matches!(phase, Phase::Idle | Phase::Ended(_)),
         }
     }

@@ -45,15 +45,15 @@ fn an_exclusive_client_without_the_turnstile_is_overtaken_and_waits_for_ever() {
 }
 
 #[test]
-fn a_struck_statement_that_is_taken_for_one_without_effect_leaks_a_lock() {
-    let flaw = Some(Flaw::StruckMeansNotHeld);
+fn an_interrupted_statement_that_is_taken_for_one_without_effect_leaks_a_lock() {
+    let flaw = Some(Flaw::InterruptedMeansNotHeld);
     refute(NOTHING_LEAKS, Scenario { flaw, faults: 1, ..Scenario::new(2, &[Permits(1); 2]) });
     refute(NOTHING_LEAKS, Scenario { flaw, faults: 1, ..Scenario::new(2, &[Permits(1), Exclusive]) });
 }
 
 #[test]
-fn a_struck_re_entry_that_releases_what_is_held_takes_it_from_the_outer_section() {
-    let flaw = Some(Flaw::StruckReentryReleases);
+fn an_interrupted_re_entry_that_releases_what_is_held_takes_it_from_the_outer_section() {
+    let flaw = Some(Flaw::InterruptedReentryReleases);
     refute(LIVE_SECTION_HOLDS, Scenario { flaw, faults: 1, reentries: 1, ..Scenario::new(1, &[Permits(1)]) });
 }
 

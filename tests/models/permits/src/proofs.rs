@@ -15,7 +15,7 @@ fn prove(scenario: Scenario) {
 }
 
 #[test]
-fn permits_stay_within_their_bound_whatever_is_killed_struck_or_late() {
+fn permits_stay_within_their_bound_whatever_is_killed_interrupted_or_late() {
     prove(Scenario { faults: 2, deadlines: true, ..Scenario::new(2, &[Permits(1); 3]) });
 }
 
@@ -25,12 +25,12 @@ fn a_client_that_wants_several_permits_shares_the_slots_with_those_that_want_one
 }
 
 #[test]
-fn an_exclusive_section_overlaps_no_other_whatever_is_killed_struck_or_late() {
+fn an_exclusive_section_overlaps_no_other_whatever_is_killed_interrupted_or_late() {
     prove(Scenario { faults: 2, deadlines: true, ..Scenario::new(2, &[Permits(1), Permits(1), Exclusive]) });
 }
 
 #[test]
-fn two_exclusive_sections_never_overlap_whatever_is_killed_struck_or_late() {
+fn two_exclusive_sections_never_overlap_whatever_is_killed_interrupted_or_late() {
     prove(Scenario { faults: 1, deadlines: true, ..Scenario::new(2, &[Permits(1), Exclusive, Exclusive]) });
 }
 

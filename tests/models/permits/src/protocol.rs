@@ -5,7 +5,7 @@
 use crate::{
     scenario::{Flaw, Scenario},
     server::{Client, Lock, TURNSTILE},
-    state::{End, Phase, State, Struck},
+    state::{End, Interrupted, Phase, State},
 };
 
 impl Scenario {
@@ -29,7 +29,7 @@ impl Scenario {
             Phase::Reentering => self.reenter(state, client),
             Phase::Releasing => self.release(state, client, End::Ok),
             Phase::Cleaning(end) => self.release(state, client, end),
-            Phase::Asking(struck) => self.after_question(state, client, struck),
+            Phase::Asking(interrupted) => self.after_question(state, client, interrupted),
             Phase::Ended(End::Ok) if self.endless => Phase::Idle,
             Phase::Ended(_) => phase,
         };
@@ -114,39 +114,41 @@ impl Scenario {
         state.has_all_slots(self, client) && (!turnstile || state.server.holds(client, TURNSTILE))
     }
 
-    /// Decides what to do about the locks that the session holds, after a statement was struck.
-    fn after_question(&self, state: &mut State, client: Client, struck: Struck) -> Phase {
+    /// Decides what to do about the locks that the session holds, after a statement was interrupted.
+    fn after_question(&self, state: &mut State, client: Client, interrupted: Interrupted) -> Phase {
         let holds_any = state.server.last_held(client).is_some();
-        match struck {
-            Struck::First | Struck::Later if self.has(Flaw::StruckMeansNotHeld) => Phase::Ended(End::Interrupted),
-            Struck::First if holds_any => {
+        match interrupted {
+            Interrupted::First | Interrupted::Later if self.has(Flaw::InterruptedMeansNotHeld) => {
+                Phase::Ended(End::Interrupted)
+            }
+            Interrupted::First if holds_any => {
                 state.server.kill(client);
                 Phase::Ended(End::InDoubt)
             }
-            Struck::First | Struck::Later => clean(state, client, End::Interrupted),
-            Struck::Reentry if self.has(Flaw::StruckReentryReleases) => {
+            Interrupted::First | Interrupted::Later => clean(state, client, End::Interrupted),
+            Interrupted::Reentry if self.has(Flaw::InterruptedReentryReleases) => {
                 while let Some(lock) = state.server.last_held(client) {
                     state.server.release(client, lock);
                 }
                 Phase::Working
             }
-            Struck::Reentry => {
+            Interrupted::Reentry => {
                 state.server.kill(client);
                 Phase::Working
             }
-            Struck::Release if self.holds_all(state, client) => Phase::Releasing,
-            Struck::Release => clean(state, client, End::Lost),
-            Struck::Cleaning(end) => clean(state, client, end),
+            Interrupted::Release if self.holds_all(state, client) => Phase::Releasing,
+            Interrupted::Release => clean(state, client, End::Lost),
+            Interrupted::Cleaning(end) => clean(state, client, end),
         }
     }
 
     /// A client learns of its session's death by its next statement.
     fn after_death(&self, phase: Phase) -> Phase {
         match phase {
-            Phase::Reentering | Phase::Asking(Struck::Reentry) => Phase::Working,
+            Phase::Reentering | Phase::Asking(Interrupted::Reentry) => Phase::Working,
             Phase::Working if self.has(Flaw::DeadEndsOk) => Phase::Ended(End::Ok),
             Phase::Working | Phase::Releasing | Phase::Cleaning(End::Lost) => Phase::Ended(End::Lost),
-            Phase::Asking(Struck::Release | Struck::Cleaning(End::Lost)) => Phase::Ended(End::Lost),
+            Phase::Asking(Interrupted::Release | Interrupted::Cleaning(End::Lost)) => Phase::Ended(End::Lost),
             Phase::Ended(_) => phase,
             _ => Phase::Ended(End::Failed),
         }

@@ -37,8 +37,8 @@ pub enum Flaw {
     SlotsBeforeTurnstile,
     TurnstileReleasedBeforeLastSlot,
     ExclusiveWithoutTurnstile,
-    StruckMeansNotHeld,
-    StruckReentryReleases,
+    InterruptedMeansNotHeld,
+    InterruptedReentryReleases,
     /// A section that holds a permit and wants to be exclusive is refused only after it has waited for the turnstile.
     UpgradeWaits,
     DeadEndsOk,

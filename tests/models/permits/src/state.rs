@@ -36,8 +36,8 @@ pub enum Phase {
     Reentering,
     /// The section is over, and its release runs, lock by lock. The session held all its locks when the release began.
     Releasing,
-    /// After its statement was struck, asks which locks the session holds.
-    Asking(Struck),
+    /// After its statement was interrupted, asks which locks the session holds.
+    Asking(Interrupted),
     /// Releases what the session holds, lock by lock, and then ends.
     Cleaning(End),
     Ended(End),
@@ -45,7 +45,7 @@ pub enum Phase {
 
 /// A statement whose answer is lost. It may have had its effect, a part of it, or none.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Struck {
+pub enum Interrupted {
     /// The first statement. The client can't tell whether a lock that the session holds is an outer section's.
     First,
     Later,
@@ -60,7 +60,7 @@ pub enum End {
     Lost,
     TimedOut,
     Interrupted,
-    /// The first statement was struck and the session held a lock, so the client has killed the session.
+    /// The first statement was interrupted and the session held a lock, so the client has killed the session.
     InDoubt,
     /// The session was killed before the section.
     Failed,
@@ -91,19 +91,19 @@ impl Phase {
     }
 
     pub fn is_section(self) -> bool {
-        matches!(self, Self::Working | Self::Reentering | Self::Asking(Struck::Reentry))
+        matches!(self, Self::Working | Self::Reentering | Self::Asking(Interrupted::Reentry))
     }
 
-    /// Returns what a `KILL QUERY` strikes now.
-    pub fn statement(self, is_exclusive: bool) -> Option<Struck> {
+    /// Returns what a `KILL QUERY` interrupts now.
+    pub fn statement(self, is_exclusive: bool) -> Option<Interrupted> {
         match self {
-            Self::Idle | Self::Entering => Some(Struck::First),
-            Self::Queued if is_exclusive => Some(Struck::First),
-            Self::Queued | Self::Head | Self::Climbing => Some(Struck::Later),
-            Self::Reentering => Some(Struck::Reentry),
-            Self::Releasing => Some(Struck::Release),
-            Self::Cleaning(end) => Some(Struck::Cleaning(end)),
-            // A question that is struck is asked again.
+            Self::Idle | Self::Entering => Some(Interrupted::First),
+            Self::Queued if is_exclusive => Some(Interrupted::First),
+            Self::Queued | Self::Head | Self::Climbing => Some(Interrupted::Later),
+            Self::Reentering => Some(Interrupted::Reentry),
+            Self::Releasing => Some(Interrupted::Release),
+            Self::Cleaning(end) => Some(Interrupted::Cleaning(end)),
+            // A question that is interrupted is asked again.
             Self::Busy | Self::Working | Self::Asking(_) | Self::Ended(_) => None,
         }
     }

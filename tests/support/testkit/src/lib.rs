@@ -8,11 +8,11 @@ pub mod failing;
 pub mod formats;
 pub mod ignoring;
 pub mod interpreters;
+pub mod interrupting;
 pub mod logged;
 #[cfg(feature = "async")]
 pub mod nonblocking;
 pub mod program;
 pub mod proxy;
 pub mod round_trips;
-pub mod striking;
 pub mod world;

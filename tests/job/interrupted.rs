@@ -10,7 +10,7 @@ use diesel_named_lock::{
     NamedLockError,
     job::{JobError, JobOutcome, JobState},
 };
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 use crate::database::*;
 
@@ -20,76 +20,76 @@ const TIMES: [u32; 3] = [1, 2, 9];
 const STATEMENTS: [&str; 4] =
     ["FROM named_lock_ledger", "INSERT INTO named_lock_ledger", "UPDATE named_lock_ledger", "COMMIT"];
 
-fn through_a_proxy(database: &Database) -> (Striking, DbConnection) {
-    let proxy = Striking::to(&database.tcp_url());
+fn through_a_proxy(database: &Database) -> (InterruptingProxy, DbConnection) {
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let conn = DbConnection::establish(proxy.url()).expect("a connection");
     (proxy, conn)
 }
 
 #[test]
-fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_struck() {
+fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
-        let job = job("struck").at_most_every(HOUR).once_for(1);
-        proxy.strike(times, statement);
-        assert_eq!(run(&job, &mut conn).unwrap(), RAN, "{statement} struck {times} times");
-        assert_eq!(proxy.struck(), times, "{statement}");
+        let job = job("interrupted").at_most_every(HOUR).once_for(1);
+        proxy.interrupt(times, statement);
+        assert_eq!(run(&job, &mut conn).unwrap(), RAN, "{statement} interrupted {times} times");
+        assert_eq!(proxy.interrupted(), times, "{statement}");
         let last = database.status(&job);
-        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} struck {times} times: {last:?}");
-        assert_eq!((last.runs, last.connection_id.get()), (1, id(&mut conn)), "{statement} struck {times} times");
-        proxy.strike(times, statement);
-        assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN, "{statement} struck {times} times");
+        assert!(matches!(last.state, JobState::Succeeded { .. }), "{statement} interrupted {times} times: {last:?}");
+        assert_eq!((last.runs, last.connection_id.get()), (1, id(&mut conn)), "{statement} interrupted {times} times");
+        proxy.interrupt(times, statement);
+        assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN, "{statement} interrupted {times} times");
     }
 }
 
 #[test]
-fn an_end_is_recorded_however_often_it_is_struck() {
+fn an_end_is_recorded_however_often_it_is_interrupted() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
     // Of a failure, also its `ROLLBACK` and the question whose row it is.
     let of_failure = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
     for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &of_failure)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
-            let job = job("struck_end").at_most_every(HOUR).no_retry_after_failure();
+            let job = job("interrupted_end").at_most_every(HOUR).no_retry_after_failure();
             let outcome = job.run(&mut conn, |_| {
-                proxy.strike(times, statement);
+                proxy.interrupt(times, statement);
                 if succeeds { Ok(()) } else { Err(JobError::from(diesel::result::Error::NotFound)) }
             });
-            assert_eq!((outcome.is_ok(), proxy.struck()), (succeeds, times), "{statement}: {outcome:?}");
+            assert_eq!((outcome.is_ok(), proxy.interrupted()), (succeeds, times), "{statement}: {outcome:?}");
             let state = database.status(&job).state;
             let recorded = if succeeds {
                 matches!(state, JobState::Succeeded { .. })
             } else {
                 matches!(state, JobState::Failed { .. })
             };
-            assert!(recorded, "{statement} struck {times} times: {state:?}");
+            assert!(recorded, "{statement} interrupted {times} times: {state:?}");
         }
     }
 }
 
 /// Diesel sends no second `ROLLBACK`. What the work wrote is undone before its end is recorded, and so is what it wrote afterwards.
 #[test]
-fn a_rollback_of_the_works_own_transaction_that_is_struck_is_recorded_as_a_failure() {
+fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_failure() {
     let database = database_with_ledger();
     database.connect().batch_execute("CREATE TABLE written (id INT) ENGINE = InnoDB").unwrap();
     for (times, swallows) in TIMES.into_iter().flat_map(|times| [(times, false), (times, true)]) {
-        let ((proxy, mut conn), job) = (through_a_proxy(&database), job("struck_own").at_most_every(HOUR));
+        let ((proxy, mut conn), job) = (through_a_proxy(&database), job("interrupted_own").at_most_every(HOUR));
         let own = id(&mut conn);
         let outcome = job.run(&mut conn, |conn| {
             let rolled_back = conn.transaction(|conn| -> Result<(), JobError> {
                 conn.batch_execute("INSERT INTO written VALUES (1)")?;
-                proxy.strike(times, "ROLLBACK");
+                proxy.interrupt(times, "ROLLBACK");
                 Err(diesel::result::Error::NotFound.into())
             });
             if swallows { Ok(conn.batch_execute("INSERT INTO written VALUES (2)")?) } else { rolled_back }
         });
-        assert_eq!(proxy.struck(), times);
+        assert_eq!(proxy.interrupted(), times);
         let is_left_open =
             matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { depth: None, .. })));
         assert_eq!((outcome.is_err(), is_left_open), (true, swallows), "{outcome:?}");
         let state = database.status(&job).state;
-        assert!(matches!(state, JobState::Failed { .. }), "struck {times} times: {state:?}");
+        assert!(matches!(state, JobState::Failed { .. }), "interrupted {times} times: {state:?}");
         assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
         assert_eq!((id(&mut conn), holder(job.name().as_str())), (own, None));
     }
@@ -97,31 +97,31 @@ fn a_rollback_of_the_works_own_transaction_that_is_struck_is_recorded_as_a_failu
 
 /// Also if the question which table is missing would be answered wrongly.
 #[test]
-fn a_ledger_whose_reading_is_struck_beyond_the_bound_is_not_said_to_be_missing() {
+fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_said_to_be_missing() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
-    let job = job("struck_on").at_most_every(HOUR);
-    proxy.strike(u32::MAX, "named_lock_ledger");
+    let job = job("interrupted_on").at_most_every(HOUR);
+    proxy.interrupt(u32::MAX, "named_lock_ledger");
     assert!(matches!(run(&job, &mut conn), Err(JobError::Ledger { .. })));
     assert!(matches!(job.status(&mut conn), Err(JobError::Ledger { .. })));
-    proxy.strike(0, "");
+    proxy.interrupt(0, "");
     assert_eq!(run(&job, &mut conn).unwrap(), RAN, "on the same connection");
 }
 
 #[test]
-fn the_status_is_told_however_often_its_questions_are_struck() {
+fn the_status_is_told_however_often_its_questions_are_interrupted() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
-    let job = job("struck_status").at_most_every(HOUR);
+    let job = job("interrupted_status").at_most_every(HOUR);
     abandon(&job, &database);
     for (statement, times) in ["FROM named_lock_ledger", "IS_USED_LOCK"].iter().flat_map(|s| TIMES.map(|t| (s, t))) {
-        proxy.strike(times, statement);
+        proxy.interrupt(times, statement);
         assert_eq!(job.status(&mut conn).unwrap().map(|last| last.state), Some(JobState::Abandoned), "{statement}");
-        assert_eq!(proxy.struck(), times, "{statement}");
+        assert_eq!(proxy.interrupted(), times, "{statement}");
     }
 }
 
-/// Real ones, at any moment. What strikes the lock itself is an error, after which no run may be missing or too many.
+/// Real ones, at any moment. What interrupts the lock itself is an error, after which no run may be missing or too many.
 #[test]
 fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
     let database = database_with_ledger();
@@ -148,7 +148,7 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
                 Err(error @ (JobError::NotRecorded { .. } | JobError::NoLedger { .. })) => panic!("{error}"),
                 Err(_) => {
                     failed += 1;
-                    // One that was struck in its acquire may have been killed.
+                    // One that was interrupted in its acquire may have been killed.
                     if !is_alive(own.load(Ordering::Relaxed)) {
                         conn = database.connect();
                         own.store(id(&mut conn), Ordering::Relaxed);
@@ -157,7 +157,7 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
             }
         }
     });
-    println!("{ran} ran, {failed} were struck at their lock");
+    println!("{ran} ran, {failed} were interrupted at their lock");
     assert!(ran > 0);
 }
 
@@ -169,7 +169,7 @@ fn a_failure_counts_once_although_its_statements_are_interrupted_after_their_eff
         for all_keys in [job("twice"), job("twice").lock_per_key()] {
             let job = all_keys.clone().once_for(1).max_attempts(3);
             for failures in 1..=2 {
-                proxy.strike_after(statement);
+                proxy.interrupt_after(statement);
                 fail(&job, &mut conn);
                 assert_eq!([&job, &all_keys].map(|job| database.status(job).failures), [failures; 2], "{statement}");
             }

@@ -1,4 +1,4 @@
-//! A proxy that lets commands fail as if `KILL QUERY` had struck them: as many as a test says, of those whose SQL contains a
+//! A proxy that lets commands fail as if `KILL QUERY` had interrupted them: as many as a test says, of those whose SQL contains a
 //! text.
 
 use std::{
@@ -23,11 +23,12 @@ const ERROR: u8 = 0xFF;
 /// What a client may agree with the server upon.
 const QUERY_ATTRIBUTES: u32 = 1 << 27;
 
-/// In place of the command, or after it, so that the server's own diagnostics are those of a statement that was struck.
-const STRUCK: &str = "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
+/// In place of the command, or after it, so that the server's own diagnostics are those of a statement that was interrupted.
+const INTERRUPTED: &str =
+    "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
 
-/// A proxy in front of a server, over TCP, that strikes commands as `KILL QUERY` would.
-pub struct Striking {
+/// A proxy in front of a server, over TCP, that interrupts commands as `KILL QUERY` would.
+pub struct InterruptingProxy {
     url: String,
     shared: Arc<Shared>,
 }
@@ -39,11 +40,11 @@ struct Shared {
     /// They take effect before.
     after: AtomicBool,
     left: AtomicU32,
-    struck: AtomicU32,
+    interrupted: AtomicU32,
 }
 
-impl Striking {
-    /// A proxy in front of the server of this URL. It strikes nothing yet.
+impl InterruptingProxy {
+    /// A proxy in front of the server of this URL. It interrupts nothing yet.
     ///
     /// # Panics
     ///
@@ -54,7 +55,7 @@ impl Striking {
         let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         url.set_port(Some(listener.local_addr().expect("an address").port())).expect("a port");
-        // Of an encrypted connection, nothing could be struck; libmysqlclient encrypts if the server can.
+        // Of an encrypted connection, nothing could be interrupted; libmysqlclient encrypts if the server can.
         url.query_pairs_mut().append_pair("ssl_mode", "disabled");
         let shared = Arc::new(Shared::default());
         let accepting = Arc::clone(&shared);
@@ -75,27 +76,27 @@ impl Striking {
         &self.url
     }
 
-    /// Strikes the next `times` commands whose SQL contains `sql`; of an empty text, whatever is sent next.
-    pub fn strike(&self, times: u32, sql: &str) {
+    /// Interrupts the next `times` commands whose SQL contains `sql`; of an empty text, whatever is sent next.
+    pub fn interrupt(&self, times: u32, sql: &str) {
         self.start(times, sql, false);
     }
 
-    /// Strikes the next command whose SQL contains `sql` after it has taken effect, and before its answer.
-    pub fn strike_after(&self, sql: &str) {
+    /// Interrupts the next command whose SQL contains `sql` after it has taken effect, and before its answer.
+    pub fn interrupt_after(&self, sql: &str) {
         self.start(1, sql, true);
     }
 
     fn start(&self, times: u32, sql: &str, after: bool) {
         sql.clone_into(&mut lock(&self.shared.sql));
         self.shared.after.store(after, Ordering::SeqCst);
-        self.shared.struck.store(0, Ordering::SeqCst);
+        self.shared.interrupted.store(0, Ordering::SeqCst);
         self.shared.left.store(times, Ordering::SeqCst);
     }
 
-    /// How many of them were struck.
+    /// How many of them were interrupted.
     #[must_use]
-    pub fn struck(&self) -> u32 {
-        self.shared.struck.load(Ordering::SeqCst)
+    pub fn interrupted(&self) -> u32 {
+        self.shared.interrupted.load(Ordering::SeqCst)
     }
 }
 
@@ -133,13 +134,13 @@ impl Shared {
                 _ => None,
             };
             let is_prepare = payload.first() == Some(&PREPARE) && sequence == 0;
-            if sql.as_ref().is_some_and(|sql| self.strikes(sql, is_prepare)) {
+            if sql.as_ref().is_some_and(|sql| self.interrupts(sql, is_prepare)) {
                 if self.after.load(Ordering::SeqCst) {
                     statements.swallows.store(true, Ordering::SeqCst);
                     server.write_all(&packet)?;
                 }
-                let length = u8::try_from(1 + attributes.len() + STRUCK.len()).expect("a short packet");
-                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, STRUCK.as_bytes()].concat())?;
+                let length = u8::try_from(1 + attributes.len() + INTERRUPTED.len()).expect("a short packet");
+                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, INTERRUPTED.as_bytes()].concat())?;
                 continue;
             }
             if is_prepare {
@@ -149,14 +150,14 @@ impl Shared {
         }
     }
 
-    fn strikes(&self, sql: &str, is_prepare: bool) -> bool {
-        let strikes = !(is_prepare && self.after.load(Ordering::SeqCst))
+    fn interrupts(&self, sql: &str, is_prepare: bool) -> bool {
+        let interrupts = !(is_prepare && self.after.load(Ordering::SeqCst))
             && sql.contains(lock(&self.sql).as_str())
             && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
-        if strikes {
-            self.struck.fetch_add(1, Ordering::SeqCst);
+        if interrupts {
+            self.interrupted.fetch_add(1, Ordering::SeqCst);
         }
-        strikes
+        interrupts
     }
 }
 
@@ -166,7 +167,7 @@ struct Statements {
     /// The SQL of what is being prepared, and of what has been.
     preparing: Mutex<Option<String>>,
     prepared: Mutex<HashMap<u32, String>>,
-    /// The answer to the command that was struck after it took effect, up to that to the strike.
+    /// The answer to the command that was interrupted after it took effect, up to that to the interruption.
     swallows: AtomicBool,
 }
 

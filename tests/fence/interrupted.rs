@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 use crate::stage::*;
 
@@ -16,34 +16,34 @@ const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_
 
 /// A token that is spent twice leaves a gap. Tokens still go up.
 #[test]
-fn a_token_is_given_out_however_often_a_statement_is_struck() {
-    let (database, name) = (database_with_fences(), fresh("struck"));
-    let proxy = Striking::to(&database.tcp_url());
+fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
+    let (database, name) = (database_with_fences(), fresh("interrupted"));
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let mut last = 0;
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| [1, 2, 9].map(|times| (statement, times))) {
-        proxy.strike(times, statement);
+        proxy.interrupt(times, statement);
         let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
             let seen = "SELECT CAST(token AS SIGNED) AS number FROM named_lock_fences";
             assert_eq!(number(&mut database.connect(), seen), Some(token.get() as i64), "{statement}");
             Ok(token.get())
         });
-        let token = outcome.unwrap_or_else(|error| panic!("{statement} struck {times} times: {error}"));
-        assert_eq!(proxy.struck(), times, "{statement}");
-        assert!(token > last, "{statement} struck {times} times: {token} after {last}");
+        let token = outcome.unwrap_or_else(|error| panic!("{statement} interrupted {times} times: {error}"));
+        assert_eq!(proxy.interrupted(), times, "{statement}");
+        assert!(token > last, "{statement} interrupted {times} times: {token} after {last}");
         last = token;
     }
 }
 
 #[test]
-fn a_table_whose_statements_are_struck_beyond_the_bound_is_not_said_to_be_missing() {
-    let (database, name) = (database_with_fences(), fresh("struck_on"));
-    let proxy = Striking::to(&database.tcp_url());
+fn a_table_whose_statements_are_interrupted_beyond_the_bound_is_not_said_to_be_missing() {
+    let (database, name) = (database_with_fences(), fresh("interrupted_on"));
+    let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
-    proxy.strike(u32::MAX, "named_lock_fences");
+    proxy.interrupt(u32::MAX, "named_lock_fences");
     let outcome: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |_, _| unreachable!("no token"));
     assert!(matches!(outcome, Err(FenceError::NoToken { .. })), "{outcome:?}");
-    proxy.strike(0, "");
+    proxy.interrupt(0, "");
     assert_eq!(token(&mut conn, &name), 1, "on the same connection");
 }
 

@@ -2,49 +2,49 @@
 
 use diesel::r2d2::Pool;
 use diesel_named_lock::pool::NamedLockPool;
-use testkit::{striking::Striking, world::*};
+use testkit::{interrupting::InterruptingProxy, world::*};
 
 use crate::line::*;
 
 #[test]
-fn a_lock_is_handed_on_however_often_the_question_is_struck() {
+fn a_lock_is_handed_on_however_often_the_question_is_interrupted() {
     for times in [1, 2, 4, 5, 9] {
-        let (proxy, name) = (Striking::to(server().tcp_url()), lock_name("struck"));
+        let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
         let locks = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10).build();
         let first = |conn: &mut Conn| {
             let own = id(conn);
-            proxy.strike(times, "");
+            proxy.interrupt(times, "");
             own
         };
         let (first, others) = in_line(&locks, &name, 1, first, |conn, _| id(conn));
-        let first = first.unwrap_or_else(|error| panic!("struck {times} times: {error}"));
-        assert_eq!(others[0].as_ref().ok(), Some(&first), "struck {times} times: {others:?}");
-        assert_eq!(proxy.struck(), times);
-        assert!(is_alive(first), "struck {times} times");
+        let first = first.unwrap_or_else(|error| panic!("interrupted {times} times: {error}"));
+        assert_eq!(others[0].as_ref().ok(), Some(&first), "interrupted {times} times: {others:?}");
+        assert_eq!(proxy.interrupted(), times);
+        assert!(is_alive(first), "interrupted {times} times");
         assert_free(name.as_str());
     }
 }
 
 #[test]
-fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_question_is_struck() {
+fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_question_is_interrupted() {
     for times in [1, 4, 9] {
-        let (proxy, name) = (Striking::to(server().tcp_url()), lock_name("struck_group"));
+        let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted_group"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
         let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10);
         let other = |conn: &mut Conn, number| {
             let own = id(conn);
             if number == 0 {
-                proxy.strike(times, "IS_USED_LOCK");
+                proxy.interrupt(times, "IS_USED_LOCK");
             }
             own
         };
         let (first, others) = in_line(&builder.group_confirmation().build(), &name, 4, id, other);
-        let first = first.unwrap_or_else(|error| panic!("struck {times} times: {error}"));
+        let first = first.unwrap_or_else(|error| panic!("interrupted {times} times: {error}"));
         for other in others {
-            assert_eq!(other.unwrap_or_else(|error| panic!("struck {times} times: {error}")), first);
+            assert_eq!(other.unwrap_or_else(|error| panic!("interrupted {times} times: {error}")), first);
         }
-        assert_eq!(proxy.struck(), times);
+        assert_eq!(proxy.interrupted(), times);
         assert_free(name.as_str());
     }
 }

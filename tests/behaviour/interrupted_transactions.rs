@@ -10,22 +10,22 @@ use diesel::{
 };
 use diesel_named_lock::{NamedLock, NamedLockError, Section};
 
-use testkit::{backend::DbConnection, striking::Striking, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
 
-/// A section whose transaction ends with `outcome`, and is struck so many times from then on. Its session must live.
-fn struck(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
-    let (proxy, name) = (Striking::to(server().tcp_url()), fresh("struck_transaction"));
+/// A section whose transaction ends with `outcome`, and is interrupted so many times from then on. Its session must live.
+fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
+    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_transaction"));
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let session = id(&mut conn);
     let lock = NamedLock::new(&name).unwrap().timeout(SOON);
     let told = lock.run_transaction(&mut conn, |_| {
-        proxy.strike(times, "");
+        proxy.interrupt(times, "");
         outcome
     });
-    assert_eq!(proxy.struck(), times);
-    assert_eq!(holder(&name), None, "struck {times} times: it is held");
+    assert_eq!(proxy.interrupted(), times);
+    assert_eq!(holder(&name), None, "interrupted {times} times: it is held");
     assert_eq!(id(&mut conn), session);
     // Neither in a transaction, nor marked broken.
     let again: Result<_, Error> = lock.run_transaction(&mut conn, |_| Ok(()));
@@ -34,40 +34,40 @@ fn struck(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
 }
 
 #[test]
-fn a_rollback_of_a_sections_transaction_that_is_struck_costs_neither_the_session_nor_the_works_error() {
+fn a_rollback_of_a_sections_transaction_that_is_interrupted_costs_neither_the_session_nor_the_works_error() {
     for times in TIMES {
-        let told = struck(times, Err(Error::NotFound));
-        assert!(matches!(told, Err(Error::NotFound)), "struck {times} times: {told:?}");
+        let told = interrupted(times, Err(Error::NotFound));
+        assert!(matches!(told, Err(Error::NotFound)), "interrupted {times} times: {told:?}");
     }
 }
 
 /// The transaction around it may commit what the closure has written.
 #[test]
 fn a_savepoint_that_stays_is_reported_in_place_of_the_works_error() {
-    let proxy = Striking::to(server().tcp_url());
+    let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let mut guard = NamedLock::new(fresh("savepoint")).unwrap().acquire(conn).unwrap();
     begin(&mut *guard).unwrap();
     let told: Result<(), Error> = guard.transaction(|_| {
-        proxy.strike(1, "ROLLBACK TO");
+        proxy.interrupt(1, "ROLLBACK TO");
         Err(Error::NotFound)
     });
     assert!(matches!(told, Err(Error::DatabaseError(..))), "{told:?}");
 }
 
 #[test]
-fn a_commit_of_a_sections_transaction_that_is_struck_is_reported_and_does_not_cost_the_session() {
+fn a_commit_of_a_sections_transaction_that_is_interrupted_is_reported_and_does_not_cost_the_session() {
     for times in TIMES {
-        let told = struck(times, Ok(()));
+        let told = interrupted(times, Ok(()));
         let expected = matches!(told, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. }));
-        assert!(expected, "struck {times} times: {told:?}");
+        assert!(expected, "interrupted {times} times: {told:?}");
     }
 }
 
-/// A closure whose own transaction is rolled back by Diesel, which is struck so many times from then on; `swallow` is what the
+/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on; `swallow` is what the
 /// closure makes of Diesel's error. The session must live, but not in the pool.
-fn struck_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>) -> Section<Result<(), Error>> {
-    let (proxy, name, table) = (Striking::to(server().tcp_url()), fresh("struck_own"), fresh("t"));
+fn interrupted_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>) -> Section<Result<(), Error>> {
+    let (proxy, name, table) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_own"), fresh("t"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).expect("a table");
     let rows = format!("SELECT COUNT(*) AS number FROM {table}");
     let pool = Pool::builder().max_size(1).build(Manager::new(proxy.url())).expect("a pool");
@@ -78,13 +78,13 @@ fn struck_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>)
     let section = lock.section(&mut conn, |conn| {
         let rolled_back: Result<(), Error> = conn.transaction(|conn| {
             conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)"))?;
-            proxy.strike(times, sql);
+            proxy.interrupt(times, sql);
             Err(Error::NotFound)
         });
         rolled_back.or_else(swallow)
     });
-    let context = format!("`{sql}` struck {times} times");
-    assert_eq!(proxy.struck(), times, "{context}");
+    let context = format!("`{sql}` interrupted {times} times");
+    assert_eq!(proxy.interrupted(), times, "{context}");
     assert_eq!(holder(&name), None, "{context}");
     assert_eq!(id(&mut conn), session, "{context}: killed");
     assert_eq!(number(&mut conn, wait_timeout), idle_before, "{context}");
@@ -99,9 +99,9 @@ fn struck_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>)
 }
 
 #[test]
-fn a_rollback_of_the_closures_own_transaction_that_is_struck_does_not_cost_the_session() {
+fn a_rollback_of_the_closures_own_transaction_that_is_interrupted_does_not_cost_the_session() {
     for (times, sql) in TIMES.into_iter().flat_map(|times| [(times, ""), (times, "ROLLBACK")]) {
-        let Section { value, error, .. } = struck_in_own(times, sql, Err);
+        let Section { value, error, .. } = interrupted_in_own(times, sql, Err);
         // Of the `ROLLBACK`.
         assert!(matches!(value, Err(Error::DatabaseError(DatabaseErrorKind::Unknown, _))), "{value:?}");
         assert!(matches!(error, Some(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{error:?}");
@@ -111,7 +111,7 @@ fn a_rollback_of_the_closures_own_transaction_that_is_struck_does_not_cost_the_s
 #[test]
 fn a_closure_that_swallows_the_error_of_its_rollback_has_left_a_transaction_open() {
     for times in TIMES {
-        let outcome = struck_in_own(times, "ROLLBACK", |_| Ok(())).into_result();
+        let outcome = interrupted_in_own(times, "ROLLBACK", |_| Ok(())).into_result();
         let told = outcome.map_err(NamedLockError::from);
         assert!(matches!(told, Err(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{told:?}");
     }

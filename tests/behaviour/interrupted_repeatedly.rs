@@ -1,0 +1,359 @@
+//! `KILL QUERY` at each statement of a section, several times in a row: no healthy session is killed, and the outcome is right.
+
+use std::{mem, thread, time::Duration};
+
+use diesel::{connection::SimpleConnection, prelude::*};
+use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+
+type Outcome<T> = Result<T, NamedLockError>;
+
+const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
+
+/// One section whose statements are interrupted so many times in a row.
+struct Interrupted {
+    proxy: InterruptingProxy,
+    times: u32,
+    name: String,
+    other_name: String,
+}
+
+impl Interrupted {
+    fn new(times: u32) -> Self {
+        let proxy = InterruptingProxy::to(server().tcp_url());
+        Self { proxy, times, name: fresh("interrupted"), other_name: fresh("interrupted_too") }
+    }
+
+    fn connect(&self) -> DbConnection {
+        DbConnection::establish(self.proxy.url()).expect("a connection through the proxy")
+    }
+
+    /// From now on. May end a section's work.
+    fn interrupt(&self) -> Outcome<()> {
+        self.interrupt_at("")
+    }
+
+    fn interrupt_at(&self, sql: &str) -> Outcome<()> {
+        self.proxy.interrupt(self.times, sql);
+        Ok(())
+    }
+
+    fn lock(&self) -> NamedLock {
+        NamedLock::new(&self.name).unwrap().timeout(SOON)
+    }
+
+    fn both(&self) -> NamedLock {
+        NamedLock::all_of([&self.name, &self.other_name]).unwrap().timeout(SOON)
+    }
+
+    fn limited(&self) -> NamedLock {
+        self.lock().idle_limit(Duration::from_secs(60)).reentrant()
+    }
+}
+
+/// Runs `section` on a connection of its own, for each number of interruptions. What is held afterwards is checked here.
+fn for_all_times(place: &str, section: impl Fn(&Interrupted, &mut DbConnection)) {
+    for times in TIMES {
+        let interrupted = Interrupted::new(times);
+        let mut conn = interrupted.connect();
+        section(&interrupted, &mut conn);
+        assert_eq!(interrupted.proxy.interrupted(), times, "{place}");
+        for name in [&interrupted.name, &interrupted.other_name] {
+            assert_eq!(holder(name), None, "{place}, interrupted {times} times: {name} is held");
+        }
+    }
+}
+
+type Section = fn(&Interrupted, &mut DbConnection) -> Outcome<()>;
+
+/// Each ends as if nothing had happened.
+const SECTIONS: [(&str, Section); 13] = [
+    ("the release", |interrupted, conn| interrupted.lock().run(conn, |_| interrupted.interrupt())),
+    ("the release of several", |interrupted, conn| interrupted.both().run(conn, |_| interrupted.interrupt())),
+    ("the release of a lock that the work took once more", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            get_lock(conn, &interrupted.name, 0);
+            interrupted.interrupt()
+        })
+    }),
+    ("a ping", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt()?;
+            let is_lost = conn.keep_alive_while(Duration::from_millis(1), |watch| {
+                wait_until("the interrupts", || interrupted.proxy.interrupted() == interrupted.times);
+                watch.is_lost()
+            });
+            assert!(!is_lost);
+            Ok(())
+        })
+    }),
+    ("the question whether it is still held", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt()?;
+            assert!(conn.still_holds(&*interrupted.name)?);
+            Ok(())
+        })
+    }),
+    ("the question before a re-entrant section", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt()?;
+            interrupted.lock().reentrant().run(conn, |_| Ok(()))
+        })
+    }),
+    ("the check at the end of a re-entrant section", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| interrupted.lock().reentrant().run(conn, |_| interrupted.interrupt()))
+    }),
+    ("asking for the timeouts", |interrupted, conn| {
+        interrupted.interrupt_at("@@wait_timeout, ")?;
+        interrupted.limited().run(conn, |_| Ok(()))
+    }),
+    ("shortening the timeouts", |interrupted, conn| {
+        interrupted.interrupt_at("SET SESSION wait_timeout")?;
+        interrupted.limited().run(conn, |_| Ok(()))
+    }),
+    ("asking for the timeouts of an inner section", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt()?;
+            interrupted.limited().run(conn, |_| Ok(()))
+        })
+    }),
+    ("shortening the timeouts of an inner section", |interrupted, conn| {
+        interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt_at("SET SESSION wait_timeout")?;
+            interrupted.limited().run(conn, |_| Ok(()))
+        })
+    }),
+    ("restoring the timeouts of an inner section", |interrupted, conn| {
+        let interrupt = || interrupted.interrupt_at("SET SESSION wait_timeout");
+        interrupted.lock().run(conn, |conn| interrupted.limited().run(conn, |_| interrupt()))
+    }),
+    ("restoring the timeouts", |interrupted, conn| {
+        interrupted.limited().run(conn, |_| interrupted.interrupt_at("SET SESSION wait_timeout"))
+    }),
+];
+
+#[test]
+fn a_section_is_ok_and_its_session_lives_however_often_it_is_interrupted() {
+    for (place, section) in SECTIONS {
+        for_all_times(place, |interrupted, conn| {
+            let before = (id(conn), wait_timeout(conn));
+            let outcome = section(interrupted, conn);
+            assert!(outcome.is_ok(), "{place}, interrupted {} times: {outcome:?}", interrupted.times);
+            assert_eq!((id(conn), wait_timeout(conn)), before, "{place}, interrupted {} times", interrupted.times);
+        });
+    }
+}
+
+#[test]
+fn a_guard_that_is_watched_is_not_lost_however_often_its_pings_are_interrupted() {
+    for_all_times("a ping of a guard", |interrupted, _| {
+        for lock in [interrupted.lock(), interrupted.both()] {
+            let guard = lock.acquire(interrupted.connect()).unwrap();
+            let own = guard.connection_id();
+            interrupted.interrupt().unwrap();
+            let watched = guard.keep_alive(Duration::from_millis(1)).unwrap();
+            wait_until("the interrupts", || interrupted.proxy.interrupted() == interrupted.times);
+            assert!(!watched.is_lost(), "{lock:?}, interrupted {} times", interrupted.times);
+            let mut conn = watched.into_guard().release().unwrap();
+            assert_eq!(id(&mut conn), own.get());
+        }
+    });
+}
+
+fn wait_timeout(conn: &mut DbConnection) -> Option<i64> {
+    number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number")
+}
+
+/// The lock is in doubt then, but the session also holds that of the outer section.
+#[test]
+fn an_inner_acquire_that_is_interrupted_costs_the_outer_section_nothing() {
+    for_all_times("the acquire, and what settles it", |interrupted, conn| {
+        let own = id(conn);
+        let outer: Outcome<_> = interrupted.lock().run(conn, |conn| {
+            interrupted.interrupt()?;
+            let inner: Outcome<()> =
+                conn.with_named_lock(&*interrupted.other_name, SOON, |_| unreachable!("interrupted"));
+            assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{} times: {inner:?}", interrupted.times);
+            assert_eq!(holder(&interrupted.name), Some(own));
+            Ok(())
+        });
+        assert!(outer.is_ok(), "interrupted {} times: {outer:?}", interrupted.times);
+        assert_eq!(id(conn), own);
+    });
+}
+
+/// Documented in the guide on guarantees. The session may hold the lock for an outer section, so it can't be released.
+#[test]
+fn an_acquire_that_is_interrupted_at_the_moment_of_its_grant_costs_the_session_and_the_outer_section_its_lock() {
+    let interrupted = Interrupted::new(1);
+    let mut conn = interrupted.connect();
+    let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
+    let own = id(&mut conn);
+    let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
+        proxy.interrupt_after("GET_LOCK");
+        let inner: Outcome<()> = conn.with_named_lock(name, SOON, |_| unreachable!("interrupted"));
+        assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
+        Ok(())
+    });
+    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_eq!(proxy.interrupted(), 1);
+    wait_until("the session to be gone", || !is_alive(own));
+    assert_free_soon(name);
+    assert_free_soon(outer_name);
+}
+
+/// It has asked before whether the session holds the lock.
+#[test]
+fn a_re_entrant_acquire_that_is_interrupted_at_the_moment_of_its_grant_is_released() {
+    let interrupted = Interrupted::new(1);
+    let mut conn = interrupted.connect();
+    let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
+    let own = id(&mut conn);
+    let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
+        let lock = NamedLock::new(name)?.reentrant().timeout(SOON);
+        for is_held_elsewhere in [false, true] {
+            let elsewhere = is_held_elsewhere.then(|| hold_elsewhere(name));
+            proxy.interrupt_after("GET_LOCK");
+            let inner: Outcome<()> = thread::scope(|scope| {
+                scope.spawn(|| {
+                    elsewhere.iter().for_each(|_| wait_until_waiting(own));
+                    drop(elsewhere);
+                });
+                lock.run(conn, |_| unreachable!("interrupted"))
+            });
+            assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{inner:?}");
+            assert_eq!((proxy.interrupted(), holder(name), holder(outer_name)), (1, None, Some(own)));
+        }
+        lock.run(conn, |_| Ok(()))
+    });
+    assert!(outer.is_ok(), "{outer:?}");
+    assert_eq!(id(&mut conn), own);
+}
+
+/// Nothing tells it from a lock that was lost.
+#[test]
+fn a_release_that_is_interrupted_after_it_took_effect_is_lost_and_its_session_lives() {
+    let interrupted = Interrupted::new(1);
+    let mut conn = interrupted.connect();
+    let Interrupted { proxy, name, .. } = &interrupted;
+    let own = id(&mut conn);
+    let outcome: Outcome<()> = conn.with_named_lock(name, SOON, |_| {
+        proxy.interrupt_after("RELEASE_LOCK");
+        Ok(())
+    });
+    assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
+    assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own));
+}
+
+/// More interruptions in a row than there are attempts. Documented in the guides on guarantees and on errors.
+#[test]
+fn an_inner_section_whose_query_never_succeeds_costs_the_connection_and_the_outer_lock() {
+    const INTERRUPTS: u32 = 30;
+
+    let lock = NamedLock::new(fresh("unanswered")).unwrap().reentrant();
+    let (proxy, outer_name) = (InterruptingProxy::to(server().tcp_url()), fresh("outer"));
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    let outer: Outcome<()> = conn.with_named_lock(&*outer_name, SOON, |conn| {
+        proxy.interrupt(INTERRUPTS, "IS_USED_LOCK");
+        let inner: Outcome<()> = lock.run(conn, |_| unreachable!("interrupted"));
+        proxy.interrupt(0, "");
+        assert!(matches!(inner, Err(NamedLockError::Broken { .. })), "{inner:?}");
+        Ok(())
+    });
+    assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
+    assert_free_soon(&outer_name);
+    assert_free_soon(lock.names()[0].as_str());
+    let next = conn.with_named_lock(&*outer_name, SOON, |_| Outcome::Ok(()));
+    assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{next:?}");
+}
+
+/// After every attempt at a release.
+#[test]
+fn a_session_that_has_to_be_killed_is_killed_however_often_that_is_interrupted() {
+    const RELEASES: u32 = 21;
+
+    for times in TIMES {
+        let interrupted = Interrupted::new(times);
+        let mut conn = interrupted.connect();
+        let own = id(&mut conn);
+        let outcome: Outcome<_> = interrupted.lock().run(&mut conn, |_| {
+            // The `KILL` calls a lock function, too.
+            interrupted.proxy.interrupt(RELEASES + times, "_LOCK(");
+            Ok(())
+        });
+        assert!(
+            matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })),
+            "interrupted {times} times: {outcome:?}"
+        );
+        assert_eq!(interrupted.proxy.interrupted(), RELEASES + times);
+        wait_until("the session to be gone", || !is_alive(own));
+        assert_free(&interrupted.name);
+    }
+}
+
+/// Diesel's own, and what this crate asks before it.
+#[test]
+fn a_transaction_left_open_is_reported_as_that_however_often_its_rollback_is_interrupted() {
+    for sql in ["", "ROLLBACK"] {
+        for_all_times("the roll-back", |interrupted, conn| {
+            let own = id(conn);
+            let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
+                begin(conn)?;
+                interrupted.interrupt_at(sql)
+            });
+            assert!(
+                matches!(outcome, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })),
+                "`{sql}` interrupted {} times: {outcome:?}",
+                interrupted.times
+            );
+            assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own));
+        });
+    }
+}
+
+/// The session that was swapped out holds the lock, so it is the one to be killed.
+#[test]
+fn a_session_that_was_swapped_out_is_killed_however_often_that_is_interrupted() {
+    for sql in ["", "KILL "] {
+        for_all_times("killing the stray session", |interrupted, conn| {
+            let (stray, mut spare) = (id(conn), interrupted.connect());
+            let own = id(&mut spare);
+            let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
+                mem::swap(conn, &mut spare);
+                interrupted.interrupt_at(sql)
+            });
+            assert!(
+                matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, source: None, .. })),
+                "`{sql}` interrupted {} times: {outcome:?}",
+                interrupted.times
+            );
+            assert_eq!(id(conn), own);
+            wait_until("the stray session to be gone", || !is_alive(stray));
+        });
+    }
+}
+
+#[test]
+fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_question_is_interrupted() {
+    let table = fresh("t");
+    connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
+    for_all_times("whose transaction it is", |interrupted, conn| {
+        let mut spare = interrupted.connect();
+        let own = id(&mut spare);
+        begin(&mut spare).unwrap();
+        spare.batch_execute(&format!("INSERT INTO {table} VALUES ({})", interrupted.times)).unwrap();
+        let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
+            mem::swap(conn, &mut spare);
+            interrupted.interrupt()
+        });
+        assert!(
+            matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: true, .. })),
+            "interrupted {} times: {outcome:?}",
+            interrupted.times
+        );
+        let rows = format!("SELECT COUNT(*) AS number FROM {table} WHERE a = {}", interrupted.times);
+        assert_eq!(number(conn, &rows), Some(1), "interrupted {} times: rolled back", interrupted.times);
+        assert_eq!(number(&mut connect(), &rows), Some(0), "interrupted {} times: committed", interrupted.times);
+        assert_eq!(id(conn), own);
+    });
+}
