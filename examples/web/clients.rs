@@ -20,7 +20,7 @@ pub struct Told {
     pub failed: usize,
 }
 
-enum Answer {
+enum Response {
     Sold,
     HungUp,
     Failed(String),
@@ -32,21 +32,21 @@ pub async fn send(ports: &[u16]) -> Result<Told, Box<dyn Error>> {
     for client in 0..CLIENTS {
         let port = ports[client as usize % ports.len()];
         clients.spawn(async move {
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for request in 0..REQUESTS_EACH {
-                // Between at once and about when the answer would come.
+                // Between at once and about when the response would come.
                 let patience = (request % 3 == 2).then(|| Duration::from_micros(fastrand::u64(..100_000)));
-                answers.push(ask(port, patience).await);
+                responses.push(ask(port, patience).await);
             }
-            answers
+            responses
         });
     }
     let mut told = Told::default();
-    for answer in clients.join_all().await.into_iter().flatten() {
-        match answer? {
-            Answer::Sold => told.sold += 1,
-            Answer::HungUp => told.hung_up += 1,
-            Answer::Failed(text) => {
+    for response in clients.join_all().await.into_iter().flatten() {
+        match response? {
+            Response::Sold => told.sold += 1,
+            Response::HungUp => told.hung_up += 1,
+            Response::Failed(text) => {
                 told.failed += 1;
                 eprintln!("{text}");
             }
@@ -55,19 +55,19 @@ pub async fn send(ports: &[u16]) -> Result<Told, Box<dyn Error>> {
     Ok(told)
 }
 
-async fn ask(port: u16, patience: Option<Duration>) -> std::io::Result<Answer> {
-    let answer = async {
+async fn ask(port: u16, patience: Option<Duration>) -> std::io::Result<Response> {
+    let response = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream
             .write_all(b"POST /sell HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
             .await?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await?;
-        Ok(if text.starts_with("HTTP/1.1 200") { Answer::Sold } else { Answer::Failed(text) })
+        Ok(if text.starts_with("HTTP/1.1 200") { Response::Sold } else { Response::Failed(text) })
     };
     match patience {
-        None => answer.await,
+        None => response.await,
         // Dropping the future closes the connection.
-        Some(patience) => timeout(patience, answer).await.unwrap_or(Ok(Answer::HungUp)),
+        Some(patience) => timeout(patience, response).await.unwrap_or(Ok(Response::HungUp)),
     }
 }

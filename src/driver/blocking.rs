@@ -29,7 +29,7 @@ use crate::statement::{
 pub(crate) struct Blocking;
 
 impl<C: AnyConnection> Driver<C> for Blocking {
-    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
@@ -38,7 +38,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 
     /// The number is read before the cache is emptied, which would overwrite it.
-    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
@@ -112,7 +112,7 @@ fn query<C: AnyConnection, S: Statement, E>(
     conn: &mut C,
     statement: &S,
     explain: impl FnOnce(&mut C, Error) -> E,
-) -> Result<S::Answer, E>
+) -> Result<S::Response, E>
 where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,

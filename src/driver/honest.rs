@@ -1,4 +1,4 @@
-//! How a server that is as it should be answers each statement of a section, and what else could come.
+//! How a server that is as it should be responds to each statement of a section, and what else could come.
 
 mod slots;
 
@@ -10,7 +10,7 @@ use crate::{
     session::ConnectionId,
     statement::{
         Statement,
-        acquire::{self, GetLock, GetLockOnMysql, GetLockOrAskOnce},
+        acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
         holder::{DescribeSession, Holding, Process, WhoAmI, WhoHolds},
         release::{self, ReleaseLock},
         session::{ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
@@ -21,68 +21,68 @@ use crate::{
 /// In seconds: the default of both servers.
 pub(crate) const WAIT_TIMEOUT: u64 = 28_800;
 
-fn get_lock(server: &mut Server, name: &LockName) -> acquire::Answer {
+fn get_lock(server: &mut Server, name: &LockName) -> acquire::Response {
     let session = if server.proxied == Some(name.as_str()) { SECOND } else { OWN };
     get_lock_for(server, session, name)
 }
 
-fn get_lock_for(server: &mut Server, session: ConnectionId, name: &LockName) -> acquire::Answer {
+fn get_lock_for(server: &mut Server, session: ConnectionId, name: &LockName) -> acquire::Response {
     match server.holders.get(name.as_str()) {
-        Some((holder, _)) if *holder == session => acquire::Answer::HeldBefore(session),
+        Some((holder, _)) if *holder == session => acquire::Response::HeldBefore(session),
         Some(_) => {
             let others_pass = server.others_pass;
             server.holders.retain(|held, _| held != name.as_str() || !others_pass);
-            acquire::Answer::Busy
+            acquire::Response::Busy
         }
         None => {
             server.holders.insert(name.as_str().to_owned(), (session, 1));
-            acquire::Answer::Granted(session)
+            acquire::Response::Granted(session)
         }
     }
 }
 
 /// A proxy sends the statement to one session.
-fn get_locks(server: &mut Server, names: &[LockName]) -> (usize, acquire::Answer) {
+fn get_locks(server: &mut Server, names: &[LockName]) -> (usize, acquire::Response) {
     let is_proxied = names.iter().any(|name| server.proxied == Some(name.as_str()));
     let session = if is_proxied { SECOND } else { OWN };
-    let granted = acquire::Answer::Granted(session);
+    let granted = acquire::Response::Granted(session);
     match names.iter().take_while(|name| get_lock_for(server, session, name) == granted).count() {
-        0 => (0, acquire::Answer::Busy),
+        0 => (0, acquire::Response::Busy),
         count => (count, granted),
     }
 }
 
 /// For some of the locks, for all, for none, and unclear.
-fn several_answers(names: usize) -> Vec<(usize, acquire::Answer)> {
-    use acquire::Answer::{Busy, Granted, GrantedUnderPseudoId, Unclear};
-    let some = [Granted(OWN), Granted(OTHER)].into_iter().flat_map(|answer| [(1, answer), (names, answer)]);
+fn several_responses(names: usize) -> Vec<(usize, acquire::Response)> {
+    use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, Unclear};
+    let some = [Granted(OWN), Granted(OTHER)].into_iter().flat_map(|response| [(1, response), (names, response)]);
     some.chain([(0, Busy), (1, GrantedUnderPseudoId), (names, Unclear)]).collect()
 }
 
-const ACQUIRE: [acquire::Answer; 6] = [
-    acquire::Answer::Granted(OWN),
-    acquire::Answer::Granted(OTHER),
-    acquire::Answer::GrantedUnderPseudoId,
-    acquire::Answer::HeldBefore(OWN),
-    acquire::Answer::Busy,
-    acquire::Answer::Unclear,
+const ACQUIRE: [acquire::Response; 6] = [
+    acquire::Response::Granted(OWN),
+    acquire::Response::Granted(OTHER),
+    acquire::Response::GrantedUnderPseudoId,
+    acquire::Response::HeldBefore(OWN),
+    acquire::Response::Busy,
+    acquire::Response::Unclear,
 ];
 
-/// For each statement: what an honest server does, what else could be answered, and what is noted.
+/// For each statement: what an honest server does, what else could be responded, and what is noted.
 macro_rules! scripted {
-    ($($statement:ty: ($self:ident, $server:ident, $answer:ident) => $honest:expr, $lies:expr, $said:expr;)*) => {$(
+    ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $honest:expr, $lies:expr, $said:expr;)*) => {$(
         impl Scripted for $statement {
             fn honest(&$self, $server: &mut Server) -> Box<dyn Any> {
                 Box::new($honest)
             }
 
             fn lies(&$self) -> Vec<Box<dyn Any>> {
-                let lies: Vec<<Self as Statement>::Answer> = $lies;
+                let lies: Vec<<Self as Statement>::Response> = $lies;
                 lies.into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
             }
 
-            fn said(&$self, answer: Option<&dyn Any>) -> Vec<Said> {
-                let $answer = answer.and_then(|answer| answer.downcast_ref::<<Self as Statement>::Answer>());
+            fn said(&$self, response: Option<&dyn Any>) -> Vec<Said> {
+                let $response = response.and_then(|response| response.downcast_ref::<<Self as Statement>::Response>());
                 $said.into()
             }
         }
@@ -91,82 +91,86 @@ macro_rules! scripted {
 use scripted;
 
 scripted! {
-    GetLock<'_>: (self, server, answer) => get_lock(server, self.name), ACQUIRE.into(),
-        [Said::GetLock(self.name.to_string(), answer.copied())];
-    GetLockOrAskOnce<'_>: (self, server, answer) => (get_lock(server, self.name), false),
-        ACQUIRE.map(|answer| (answer, false)).into_iter().chain([(acquire::Answer::Busy, true)]).collect(),
-        [Said::GetLock(self.name.to_string(), answer.map(|(answer, _)| *answer))];
-    GetLockOnMysql<'_>: (self, server, answer) => get_lock(server, self.name), ACQUIRE.into(),
-        [Said::GetLock(self.name.to_string(), answer.copied())];
-    ReleaseLock<'_>: (self, server, answer) => release(server, self), RELEASE.into(),
-        [Said::Release(self.name.to_string(), answer.copied())];
-    GetLocks<'_>: (self, server, answer) => get_locks(server, self.names), several_answers(self.names.len()),
-        [Said::GetLocks(self.names.iter().map(LockName::to_string).collect(), answer.copied())];
-    ReleaseLocks<'_>: (self, server, answer) => release_locks(server, self), several_releases(self.names.len()),
-        released_each(self.names, answer);
-    WhoHolds<'_>: (self, server, answer) => {
+    GetLock<'_>: (self, server, response) => get_lock(server, self.name), ACQUIRE.into(),
+        [Said::GetLock(self.name.to_string(), response.copied())];
+    GetLockOrTryOnce<'_>: (self, server, response) => (get_lock(server, self.name), false),
+        ACQUIRE.map(|response| (response, false)).into_iter().chain([(acquire::Response::Busy, true)]).collect(),
+        [Said::GetLock(self.name.to_string(), response.map(|(response, _)| *response))];
+    GetLockOnMysql<'_>: (self, server, response) => get_lock(server, self.name), ACQUIRE.into(),
+        [Said::GetLock(self.name.to_string(), response.copied())];
+    ReleaseLock<'_>: (self, server, response) => release(server, self), RELEASE.into(),
+        [Said::Release(self.name.to_string(), response.copied())];
+    GetLocks<'_>: (self, server, response) => get_locks(server, self.names), several_responses(self.names.len()),
+        [Said::GetLocks(self.names.iter().map(LockName::to_string).collect(), response.copied())];
+    ReleaseLocks<'_>: (self, server, response) => release_locks(server, self), several_releases(self.names.len()),
+        released_each(self.names, response);
+    WhoHolds<'_>: (self, server, response) => {
             let holder = server.holders.get(self.name.as_str()).map(|(holder, _)| *holder);
-            Holding { asker: OWN, holder, in_transaction: Some(server.in_transaction) }
+            Holding { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
-        holdings(), [Said::WhoHolds(self.name.to_string(), answer.copied())];
-    // No decision of a section hangs on more of these than whether they are answered.
-    WhoAmI: (self, _server, answer) => Some(OWN), vec![None, Some(OTHER)], [Said::WhoAmI(answer.copied())];
-    ErrorNumber: (self, _server, _answer) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
+        holdings(), [Said::WhoHolds(self.name.to_string(), response.copied())];
+    // No decision of a section hangs on more of these than whether they get a response.
+    WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Said::WhoAmI(response.copied())];
+    ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
         [Said::Else];
-    ReadTimeouts: (self, _server, _answer) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
+    ReadTimeouts: (self, _server, _response) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
         [Said::Else];
-    Ping: (self, _server, _answer) => (), vec![], [Said::Else];
-    DescribeSession: (self, _server, _answer) => Process::default().into_holder(OTHER), vec![],
+    Ping: (self, _server, _response) => (), vec![], [Said::Else];
+    DescribeSession: (self, _server, _response) => Process::default().into_holder(OTHER), vec![],
         [Said::Else];
-    ReleaseAllLocks: (self, server, _answer) => release_all(server), vec![], [Said::Else];
+    ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Said::Else];
 }
 
 impl Scripted for crate::statement::session::IsReadOnly {}
 
 impl Scripted for crate::statement::holder::HeldOn<'_> {}
 
-const RELEASE: [release::Answer; 4] =
-    [release::Answer::Released, release::Answer::HeldAgain, release::Answer::NotHeld, release::Answer::OtherSession];
+const RELEASE: [release::Response; 4] = [
+    release::Response::Released,
+    release::Response::HeldAgain,
+    release::Response::NotHeld,
+    release::Response::OtherSession,
+];
 
-fn release(server: &mut Server, release: &ReleaseLock<'_>) -> release::Answer {
+fn release(server: &mut Server, release: &ReleaseLock<'_>) -> release::Response {
     release_for(server, release.session, release.name)
 }
 
-fn release_locks(server: &mut Server, release: &ReleaseLocks<'_>) -> Vec<release::Answer> {
+fn release_locks(server: &mut Server, release: &ReleaseLocks<'_>) -> Vec<release::Response> {
     release.names.iter().rev().map(|name| release_for(server, release.session, name)).collect()
 }
 
 /// The same for each of the locks, or something else for the first or the last.
-fn several_releases(names: usize) -> Vec<Vec<release::Answer>> {
-    use release::Answer::{HeldAgain, NotHeld, OtherSession, Released};
+fn several_releases(names: usize) -> Vec<Vec<release::Response>> {
+    use release::Response::{HeldAgain, NotHeld, OtherSession, Released};
     let mixed = [NotHeld, HeldAgain].into_iter().flat_map(|other| [0, names - 1].map(|at| (at, other)));
     let mixed = mixed.map(|(at, other)| {
-        let mut answers = vec![Released; names];
-        answers[at] = other;
-        answers
+        let mut responses = vec![Released; names];
+        responses[at] = other;
+        responses
     });
-    mixed.chain([NotHeld, HeldAgain, OtherSession].map(|answer| vec![answer; names])).collect()
+    mixed.chain([NotHeld, HeldAgain, OtherSession].map(|response| vec![response; names])).collect()
 }
 
-fn released_each(names: &[LockName], answers: Option<&Vec<release::Answer>>) -> Vec<Said> {
+fn released_each(names: &[LockName], responses: Option<&Vec<release::Response>>) -> Vec<Said> {
     let names = names.iter().rev().map(LockName::to_string).enumerate();
-    names.map(|(index, name)| Said::Release(name, answers.map(|answers| answers[index]))).collect()
+    names.map(|(index, name)| Said::Release(name, responses.map(|responses| responses[index]))).collect()
 }
 
-fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::Answer {
+fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::Response {
     if session != OWN.get() {
-        return release::Answer::OtherSession;
+        return release::Response::OtherSession;
     }
     match server.holders.get_mut(name.as_str()) {
         Some((holder, count)) if *holder == OWN && *count > 1 => {
             *count -= 1;
-            release::Answer::HeldAgain
+            release::Response::HeldAgain
         }
         Some((holder, _)) if *holder == OWN => {
             server.holders.remove(name.as_str());
-            release::Answer::Released
+            release::Response::Released
         }
-        _ => release::Answer::NotHeld,
+        _ => release::Response::NotHeld,
     }
 }
 
@@ -174,7 +178,7 @@ fn holdings() -> Vec<Holding> {
     let ids = [OWN, OTHER];
     let holders = [None, Some(OWN), Some(OTHER)];
     // An open transaction that a server denies can't be found.
-    let of = |asker| holders.map(|holder| Holding { asker, holder, in_transaction: Some(true) });
+    let of = |own_session| holders.map(|holder| Holding { own_session, holder, in_transaction: Some(true) });
     ids.into_iter().flat_map(of).collect()
 }
 

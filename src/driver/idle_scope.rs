@@ -7,7 +7,7 @@ use std::{pin::Pin, ptr, time::Duration};
 use tokio::task::futures::TaskLocalFuture;
 
 use super::{
-    ANSWER_LIMIT,
+    RESPONSE_LIMIT,
     status::nonblocking::{self as status, AnyConnection},
 };
 
@@ -45,10 +45,10 @@ pub(crate) fn idle_limit<C: AnyConnection>(conn: &mut C) -> Option<Duration> {
 }
 
 /// Returns how long a response may take. The last third of an idle limit is left for the time between two pings, and for stopping the work.
-pub(super) fn answer_limit<C: AnyConnection>(conn: &mut C) -> Duration {
+pub(super) fn response_limit<C: AnyConnection>(conn: &mut C) -> Duration {
     // A connection that is marked broken may be out of sync, and then no response is worth waiting for.
     let limit = idle_limit(conn).filter(|_| status::depth(conn).is_ok());
-    limit.map_or(ANSWER_LIMIT, |limit| ANSWER_LIMIT.max(limit * 2 / 3))
+    limit.map_or(RESPONSE_LIMIT, |limit| RESPONSE_LIMIT.max(limit * 2 / 3))
 }
 
 /// The address of the status is the same for a pooled connection and for the plain one inside it.

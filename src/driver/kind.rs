@@ -18,7 +18,7 @@ pub(crate) enum Pooling {
     Plain,
     /// Its pool closes it.
     HeedsMark,
-    /// Its pool may hand it out again, as long as the session answers.
+    /// Its pool may hand it out again, as long as the session responds.
     MayIgnoreMark,
 }
 

@@ -31,8 +31,8 @@ use crate::statement::{
     backend::{FromRow, Mariadb, Sql},
 };
 
-/// How long a server may take for an answer, beyond a wait for a lock, before its connection counts as dead.
-pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// How long a server may take for a response, beyond a wait for a lock, before its connection counts as dead.
+pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The operations that the protocol needs on a connection of type `C`.
 ///
@@ -42,26 +42,26 @@ pub(crate) trait Driver<C> {
     /// Whether a statement can be cancelled, or given up after a time limit.
     const IS_ASYNC: bool = false;
 
-    /// Sends a query and reads its answer. If it fails, what the connection has prepared is dropped.
-    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Answer>
+    /// Sends a query and reads its response. If it fails, what the connection has prepared is dropped.
+    async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>;
 
     /// The same, and a failure comes with the server's error number.
-    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Answer, Failed>
+    async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Self: Sized,
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
     {
         match Self::query(conn, statement).await {
-            Ok(answer) => Ok(answer),
+            Ok(response) => Ok(response),
             Err(error) => Err(Failed { number: error_number::<Self, C>(conn, &error).await, error }),
         }
     }
 
-    /// Executes a statement that has no answer.
+    /// Executes a statement that returns no rows.
     async fn execute<S: Sql + 'static>(conn: &mut C, statement: S) -> QueryResult<()>;
 
     /// Sends a query that is not cached, and reads all its rows.
@@ -82,7 +82,7 @@ pub(crate) trait Driver<C> {
     /// Executes text, for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;
 
-    /// Kills the session of this connection. An error means nothing, because the session may die before its answer. Returns `false` if the
+    /// Kills the session of this connection. An error means nothing, because the session may die before its response. Returns `false` if the
     /// server is silent.
     async fn kill_own(conn: &mut C) -> bool;
 

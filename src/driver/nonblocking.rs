@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     Driver,
     close::Handle,
-    idle_scope::answer_limit,
+    idle_scope::response_limit,
     out_of_sync::OutOfSync,
     status::nonblocking::{self as status, AnyConnection},
 };
@@ -42,7 +42,7 @@ pub(crate) struct Nonblocking;
 impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     const IS_ASYNC: bool = true;
 
-    async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(handle: &mut H, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
@@ -50,17 +50,18 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         let nonce = next_nonce();
         let query = SelectWithNonce { statement, nonce };
         handle.remember(&query);
-        let limit = answer_limit(handle.conn());
+        let limit = response_limit(handle.conn());
         let row = first_row(handle.conn(), query);
-        let answer = in_time(statement.wait(), limit, row).await.and_then(|(answered, row)| match answered == nonce {
-            true => Ok(statement.read(row)),
-            false => Err(OutOfSync::OtherAnswer.into()),
-        });
-        answer.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
+        let response =
+            in_time(statement.wait(), limit, row).await.and_then(|(responded, row)| match responded == nonce {
+                true => Ok(statement.read(row)),
+                false => Err(OutOfSync::OtherResponse.into()),
+            });
+        response.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {
-        let limit = answer_limit(handle.conn());
+        let limit = response_limit(handle.conn());
         let executed =
             in_time(Duration::ZERO, limit, handle.conn().execute_returning_count(C::Backend::statement(statement)))
                 .await;
@@ -68,7 +69,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
     }
 
     /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
-    /// So if a ping right before the query is answered in sync, the query is, too.
+    /// So if a ping right before the query is in sync, the query is, too.
     async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
@@ -149,29 +150,29 @@ fn next_nonce() -> u64 {
 
 async fn first_row<C: AnyConnection, S: Statement>(
     conn: &mut C,
-    question: SelectWithNonce<'_, S>,
+    query: SelectWithNonce<'_, S>,
 ) -> QueryResult<(u64, S::Row)> {
-    let mut rows = pin!(C::Backend::load_async(conn, question).await?);
-    let mut answer = Err(Error::NotFound);
+    let mut rows = pin!(C::Backend::load_async(conn, query).await?);
+    let mut response = Err(Error::NotFound);
     // Read to the end: unread rows would be in the way of the next statement.
     while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
-        answer = read::<S, _>(&row?);
+        response = read::<S, _>(&row?);
     }
-    answer
+    response
 }
 
 fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> QueryResult<(u64, S::Row)> {
     Ok((DB::read::<Unsigned<BigInt>, _>(&row.partial_row(0..1))?, DB::read(&row.partial_row(1..row.field_count()))?))
 }
 
-/// Awaits the answer to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
-/// still gets the second, to read an answer that has arrived.
-async fn in_time<T>(wait: Duration, limit: Duration, answer: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
+/// Awaits the response to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
+/// still gets the second, to read a response that has arrived.
+async fn in_time<T>(wait: Duration, limit: Duration, response: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
     const LAST: Duration = Duration::from_secs(1);
-    let mut answer = pin!(answer);
+    let mut response = pin!(response);
     for part in [wait + limit - LAST, LAST] {
-        if let Ok(answer) = timeout(part, &mut answer).await {
-            return answer;
+        if let Ok(response) = timeout(part, &mut response).await {
+            return response;
         }
     }
     Err(OutOfSync::Silent { seconds: limit.as_secs() }.into())
@@ -182,27 +183,27 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::driver::ANSWER_LIMIT;
+    use crate::driver::RESPONSE_LIMIT;
 
     const ROUND_TRIP: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_was_stopped_still_reads_what_has_arrived() {
-        let answer = in_time(Duration::ZERO, ANSWER_LIMIT, async {
+        let response = in_time(Duration::ZERO, RESPONSE_LIMIT, async {
             sleep(ROUND_TRIP).await;
-            advance(10 * ANSWER_LIMIT).await;
+            advance(10 * RESPONSE_LIMIT).await;
             sleep(ROUND_TRIP).await;
             Ok("read")
         });
-        assert_eq!(answer.await, Ok("read"));
+        assert_eq!(response.await, Ok("read"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_is_given_up() {
-        let answer = in_time(Duration::ZERO, ANSWER_LIMIT, async {
-            sleep(2 * ANSWER_LIMIT).await;
+        let response = in_time(Duration::ZERO, RESPONSE_LIMIT, async {
+            sleep(2 * RESPONSE_LIMIT).await;
             Ok(())
         });
-        assert!(OutOfSync::is(&answer.await.unwrap_err()));
+        assert!(OutOfSync::is(&response.await.unwrap_err()));
     }
 }

@@ -1,16 +1,16 @@
-//! A connection whose answers no longer match its queries.
+//! A connection whose responses no longer match its queries.
 
 use diesel::result::Error;
 use thiserror::Error as ThisError;
 
-/// No answer on this connection can be trusted, so nothing is repeated.
+/// No response on this connection can be trusted, so nothing is repeated.
 #[derive(Debug, Clone, Copy, ThisError)]
 #[cfg_attr(not(feature = "async"), expect(dead_code))]
 pub(crate) enum OutOfSync {
     #[error(
         "the connection returned the response to an earlier statement: a future that used it was probably dropped inside the section"
     )]
-    OtherAnswer,
+    OtherResponse,
     #[error("the server did not respond within {seconds} s")]
     Silent { seconds: u64 },
 }

@@ -111,7 +111,7 @@ impl AnyError {
 pub(crate) async fn query_with_retry<D: Driver<C>, C, S: Statement>(
     conn: &mut C,
     statement: &S,
-) -> QueryResult<S::Answer>
+) -> QueryResult<S::Response>
 where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,

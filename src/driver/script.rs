@@ -1,4 +1,4 @@
-//! A driver that plays answers in place of a server, and enumerates them all. It proves the protocol, not the servers.
+//! A driver that plays responses in place of a server, and enumerates them all. It proves the protocol, not the servers.
 
 use std::{any::Any, collections::HashMap, panic::resume_unwind, time::Duration};
 
@@ -26,14 +26,14 @@ pub(crate) const SECOND: ConnectionId = ConnectionId::new(11);
 
 const NO_PART: &str = "only the statements of sections are played";
 
-/// A statement of a section that can be played. Its answers have the statement's type.
+/// A statement of a section that can be played. Its responses have the statement's type.
 pub(crate) trait Scripted {
-    /// The answer of an honest server.
+    /// The response of an honest server.
     fn honest(&self, _: &mut Server) -> Box<dyn Any> {
         unreachable!("{NO_PART}")
     }
 
-    /// All answers of the type, also impossible ones.
+    /// All responses of the type, also impossible ones.
     fn lies(&self) -> Vec<Box<dyn Any>> {
         unreachable!("{NO_PART}")
     }
@@ -68,14 +68,14 @@ impl Server {
     }
 }
 
-/// A statement that was sent, and its answer. `None` is an error.
+/// A statement that was sent, and its response. `None` is an error.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Said {
-    GetLock(String, Option<crate::statement::acquire::Answer>),
-    /// Several at once, and about how many of them the answer is.
-    GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Answer)>),
+    GetLock(String, Option<crate::statement::acquire::Response>),
+    /// Several at once, and about how many of them the response is.
+    GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Response)>),
     WhoHolds(String, Option<crate::statement::holder::Holding>),
-    Release(String, Option<crate::statement::release::Answer>),
+    Release(String, Option<crate::statement::release::Response>),
     WhoAmI(Option<Option<ConnectionId>>),
     KillOwn,
     KillOther,
@@ -85,10 +85,10 @@ pub(crate) enum Said {
     Else,
 }
 
-/// The possible outcomes of a statement, besides the honest answer.
+/// The possible outcomes of a statement, besides the honest response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plays {
-    /// Any answer, an error, the end of the connection, or a panic of a hook.
+    /// Any response, an error, the end of the connection, or a panic of a hook.
     Anything,
     /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a row.
     Interrupts { in_a_row: u32 },
@@ -234,12 +234,12 @@ fn interruption() -> Error {
 pub(crate) struct Script;
 
 impl Driver<Play> for Script {
-    async fn query<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Answer>
+    async fn query<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
     {
-        let answer = match play.fate(|| statement.lies().len()) {
+        let response = match play.fate(|| statement.lies().len()) {
             Fate::Honest => Some(statement.honest(&mut play.server)),
             Fate::Lie(lie) => Some(statement.lies().swap_remove(lie)),
             Fate::InterruptedBefore => None,
@@ -248,9 +248,9 @@ impl Driver<Play> for Script {
                 None
             }
         };
-        play.said.extend(statement.said(answer.as_deref()));
-        let answer = answer.ok_or_else(interruption)?;
-        Ok(*answer.downcast().expect("an answer to this statement"))
+        play.said.extend(statement.said(response.as_deref()));
+        let response = response.ok_or_else(interruption)?;
+        Ok(*response.downcast().expect("a response to this statement"))
     }
 
     async fn execute<S: Sql + 'static>(play: &mut Play, statement: S) -> QueryResult<()> {

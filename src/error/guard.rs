@@ -53,7 +53,7 @@ pub enum KeepAliveError<G> {
         guard: Box<G>,
         /// The interval that was refused.
         interval: Duration,
-        /// The session's `wait_timeout`, which the interval must be below. `None` if the server was not asked.
+        /// The session's `wait_timeout`, which the interval must be below. `None` if the server was not queried.
         longest: Option<Duration>,
     },
     /// The query for the session's `wait_timeout` failed. The lock is probably lost.

@@ -78,12 +78,12 @@ pub enum NamedLockError {
         /// [`NamedLockPool`](crate::pool::NamedLockPool).
         in_checkout: Duration,
         /// The session that held the lock right after the timeout, as far as the server shows it. `None` if the lock was free
-        /// again. If the time was up behind other threads of this process, the server was not asked: then it is the connection id of
+        /// again. If the time was up behind other threads of this process, the server was not queried: then it is the connection id of
         /// the section that holds the lock, or `None` if that section waits, too.
         holder: Option<Box<SessionInfo>>,
     },
 
-    /// The pool of a [`NamedLockPool`](crate::pool::NamedLockPool) gave no connection in time, so the lock was not asked for. The
+    /// The pool of a [`NamedLockPool`](crate::pool::NamedLockPool) gave no connection in time, so the lock was not requested. The
     /// closure has not run, and nothing is held.
     #[error(
         "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; if the server is up, \
@@ -193,7 +193,7 @@ pub enum NamedLockError {
         name: LockName,
         /// How long the section had waited.
         waited: Duration,
-        /// The server's error. `None` if it answered NULL, as MariaDB does.
+        /// The server's error. `None` if it Returned NULL, as MariaDB does.
         source: Option<Diesel>,
     },
 
@@ -218,7 +218,7 @@ pub enum NamedLockError {
         name: LockName,
         /// The session that held it.
         connection_id: ConnectionId,
-        /// The error of the release or of the roll-back. `None` if the server answered that the lock was not held, for example
+        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held, for example
         /// because the closure released it by hand.
         source: Option<Diesel>,
         /// The idle limit of a job that was not kept alive, if its closure may have reached it. `None` outside jobs.

@@ -54,7 +54,7 @@ pub enum FenceError {
         r#source: Diesel,
     },
 
-    /// A token was asked for inside a transaction. If that were rolled back, the token would be issued again. No I/O took place.
+    /// A token was requested inside a transaction. If that were rolled back, the token would be issued again. No I/O took place.
     #[error(
         "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction"
     )]
@@ -118,7 +118,7 @@ pub enum FenceError {
         current: Option<FencingToken>,
     },
 
-    /// An error of the closure itself, of a transaction's `BEGIN` or `COMMIT`, or of a check that got no answer.
+    /// An error of the closure itself, of a transaction's `BEGIN` or `COMMIT`, or of a check that got no response.
     #[error(transparent)]
     Database(Diesel),
 

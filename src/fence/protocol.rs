@@ -1,4 +1,4 @@
-//! What is asked and answered for a token, once, over any driver.
+//! The protocol of a token, written once over any driver.
 
 use diesel::result::Error as Diesel;
 

@@ -93,22 +93,22 @@ where
     Self: QueryId,
 {
     type Row = (u64, i64, bool);
-    type Answer = Self::Row;
+    type Response = Self::Row;
 
-    fn read(&self, row: Self::Row) -> Self::Answer {
+    fn read(&self, row: Self::Row) -> Self::Response {
         row
     }
 }
 
 impl Statement for NewestToken<'_> {
     type Row = Option<u64>;
-    type Answer = Self::Row;
+    type Response = Self::Row;
 
     fn is_cached(&self) -> bool {
         false
     }
 
-    fn read(&self, row: Self::Row) -> Self::Answer {
+    fn read(&self, row: Self::Row) -> Self::Response {
         row
     }
 }

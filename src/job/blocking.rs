@@ -136,7 +136,7 @@ impl SingletonJob {
     /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take any time.
     ///
     /// The thread pings `conn` at least once a second, so `work` needs another connection for its queries. Its [`Watch`] reports a loss
-    /// once a ping has failed, or none was answered within the [idle limit](Self::idle_limit). Another host may then be running the job.
+    /// once a ping has failed, or none got a response within the [idle limit](Self::idle_limit). Another host may then be running the job.
     /// Nothing stops `work`, so check the watch between steps. [The guide](crate::docs::jobs) opens with an example.
     ///
     /// In a network partition, the call returns only when the last ping does.
@@ -319,7 +319,7 @@ fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) 
 ///
 /// # Errors
 ///
-/// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not answer.
+/// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not respond.
 pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, LedgerError> {
     ready(status::read_all::<Blocking, C>(conn))
 }
@@ -328,7 +328,7 @@ pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, L
 ///
 /// # Errors
 ///
-/// Returns an error if the server does not answer.
+/// Returns an error if the server does not respond.
 pub fn server_time<C: AnyConnection>(conn: &mut C) -> QueryResult<SystemTime> {
     ready(ledger::server_time::<Blocking, C>(conn))
 }

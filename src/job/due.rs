@@ -76,7 +76,7 @@ impl Policy {
         self.backoff.is_some() || self.max_attempts.is_some()
     }
 
-    /// `last` is the last run of the job for any key, `same` the last run for the key that is asked for, if any.
+    /// `last` is the last run of the job for any key, `same` the last run for the key that is requested, if any.
     pub(super) fn verdict(&self, now: SystemTime, last: Option<Past>, same: Option<Past>) -> Verdict {
         let last =
             last.filter(|_| self.interval.or(self.period).is_some()).map(|past| self.free(now, past, self.interval));

@@ -177,7 +177,7 @@ pub enum JobError {
         job: LockName,
         /// The key that has not run.
         key: String,
-        /// The session that holds the lock, if it still did when the server was asked.
+        /// The session that holds the lock, if it still did when the server was queried.
         holder: Option<Box<SessionInfo>>,
     },
 

@@ -377,7 +377,7 @@ impl SingletonJob {
 ///
 /// # Errors
 ///
-/// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not answer.
+/// Returns [`LedgerError::NoTable`], or [`LedgerError::Database`] if the server does not respond.
 #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
 pub fn read_ledger<C: AnyConnection>(
     conn: &mut C,

@@ -79,7 +79,7 @@ pub struct JobRun {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
-    /// The number of runs that were started, for the key that was asked for or for the job. Once a job has periods, keys no longer add to it.
+    /// The number of runs that were started, for the key that was requested or for the job. Once a job has periods, keys no longer add to it.
     pub runs: u64,
     /// When the last run started.
     pub started: SystemTime,

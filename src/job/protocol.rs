@@ -37,9 +37,9 @@ use crate::{
     name::{folded, names::Names},
     section::{
         acquire::Request,
-        ask::{describe_session, longest_idle_time},
         log_line::TARGET,
         outcome::Section,
+        queries::{describe_session, longest_idle_time},
     },
     session::SessionInfo,
 };

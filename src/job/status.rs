@@ -12,7 +12,7 @@ use super::{
     snapshot::Snapshot,
     sql,
 };
-use crate::{driver::Driver, section::ask::who_holds};
+use crate::{driver::Driver, section::queries::who_holds};
 
 impl SingletonJob {
     pub(super) async fn last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {

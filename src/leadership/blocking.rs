@@ -13,14 +13,14 @@ use std::{
 
 use super::{
     error::CampaignError,
-    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, unanswered},
+    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, no_response},
     step_down::{Requests, StepDown, warn_of_late},
 };
 #[cfg(feature = "fence")]
 use crate::fence::FencingToken;
 use crate::{
     driver::{
-        ANSWER_LIMIT,
+        RESPONSE_LIMIT,
         blocking::{Blocking, ready},
         status::AnyConnection,
     },
@@ -33,7 +33,7 @@ use crate::{
         blocking::{guard::NamedLockGuard, keep_alive::WatchedGuard},
     },
     name::LockName,
-    section::{ask::describe_holder, hold::Hold, outcome::Section},
+    section::{hold::Hold, outcome::Section, queries::describe_holder},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -74,7 +74,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     }
 
     /// Sets how long a leader that has gone silent keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its session is pinged
-    /// three times as often. A candidate that waits asks anew after each limit, so that no firewall forgets its connection. From 1 second to 365
+    /// three times as often. A candidate that waits queues again after each limit, so that no firewall forgets its connection. From 1 second to 365
     /// days, in whole seconds. For any other value, the campaign returns an error, before any I/O.
     ///
     /// Defaults to 15 seconds.
@@ -140,12 +140,12 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once.
+    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once.
     ///
     /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// given up 10 seconds after its answer was due. Both run on a thread, which stays behind until the operating system ends the call.
+    /// given up 10 seconds after its response was due. Both run on a thread, which stays behind until the operating system ends the call.
     ///
-    /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
+    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a
     /// timeout of some seconds, in a loop.
     ///
@@ -200,7 +200,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
+    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not respond.
     pub fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = (self.connect)().map_err(CampaignError::NoConnection)?;
         Ok(ready(describe_holder::<Blocking, C>(&mut conn, self.name())).map_err(NamedLockError::from)?)
@@ -219,7 +219,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
             thread::Builder::new().name("named-lock-campaign".into()).spawn(move || drop(sender.send(step(election))));
         let thread = thread.map_err(|error| CampaignError::NoConnection(error.into()))?;
         receiver.recv_timeout(limit).unwrap_or_else(|error| match error {
-            RecvTimeoutError::Timeout => Err(unanswered(limit)),
+            RecvTimeoutError::Timeout => Err(no_response(limit)),
             RecvTimeoutError::Disconnected => resume_unwind(thread.join().expect_err("only a panic sends nothing")),
         })
     }
@@ -237,7 +237,7 @@ impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
     }
 
     async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
-        self.within(wait + ANSWER_LIMIT, move |election| {
+        self.within(wait + RESPONSE_LIMIT, move |election| {
             ready(election.check_primary::<Blocking, C>(&mut conn))?;
             Ok(election.lock(wait).acquire(conn))
         })
@@ -269,7 +269,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
 
 /// A leadership, until it is lost, [resigned](Self::resign), or dropped.
 ///
-/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which answer from memory.
+/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which do no I/O.
 ///
 /// # When it is dropped
 ///
@@ -340,7 +340,7 @@ impl<C: AnyConnection> Leadership<C> {
         self.term.start
     }
 
-    /// Returns how long ago the last answered ping was sent.
+    /// Returns how long ago the last successful ping was sent.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.watched().silent_for()

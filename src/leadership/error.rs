@@ -14,7 +14,7 @@ pub enum CampaignError {
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
-    /// There was no connection, it did not answer, or its server is read-only although the candidate needs a writable one.
+    /// There was no connection, it did not respond, or its server is read-only although the candidate needs a writable one.
     #[error("no connection for a campaign: {0}")]
     NoConnection(Box<dyn Error + Send + Sync>),
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     CampaignError, StepDown,
-    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, unanswered},
+    protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, no_response},
     step_down::{Requests, warn_of_late},
 };
 #[cfg(feature = "fence")]
@@ -31,7 +31,7 @@ use crate::{
         work::AsyncWork,
     },
     name::LockName,
-    section::{ask::describe_holder, hold::Hold, outcome::Section},
+    section::{hold::Hold, outcome::Section, queries::describe_holder},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -103,14 +103,14 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero asks once. The future may be dropped at any
+    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once. The future may be dropped at any
     /// moment.
     ///
     /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// given up 10 seconds after its answer was due.
+    /// given up 10 seconds after its response was due.
     /// Give the candidates a pool, or connections, of their own.
     ///
-    /// It waits in the server's queue, and asks anew after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
+    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection.
     ///
     /// # Errors
@@ -147,7 +147,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not answer.
+    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not respond.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connect().await?;
         let mut conn = kill_on_drop(&mut conn);
@@ -163,7 +163,7 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
     type Leadership = Leadership<C>;
 
     async fn connect(&self) -> Result<C, CampaignError> {
-        let conn = timeout(STEP_TIMEOUT, (self.connect)()).await.map_err(|_| unanswered(STEP_TIMEOUT))?;
+        let conn = timeout(STEP_TIMEOUT, (self.connect)()).await.map_err(|_| no_response(STEP_TIMEOUT))?;
         conn.map_err(CampaignError::NoConnection)
     }
 
@@ -176,7 +176,7 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
 
     async fn take_over(&self, guard: Self::Guard) -> Result<Leadership<C>, CampaignError> {
         let begun = timeout(STEP_TIMEOUT, self.election.begin_term::<Self, C>(guard)).await;
-        let (watched, term) = begun.map_err(|_| unanswered(STEP_TIMEOUT))??;
+        let (watched, term) = begun.map_err(|_| no_response(STEP_TIMEOUT))??;
         Ok(Leadership { watched: Some(watched), requests: Arc::default(), term })
     }
 
@@ -202,7 +202,7 @@ impl<C> fmt::Debug for LeaderElection<C> {
 /// A leadership, until it is lost, [resigned](Self::resign), or dropped: [`Leadership`](crate::leadership::Leadership) on an async
 /// connection.
 ///
-/// Its methods answer from memory. If it is dropped, its connection is closed. So await [`resign`](Self::resign).
+/// Its methods do no I/O. If it is dropped, its connection is closed. So await [`resign`](Self::resign).
 #[must_use = "its connection is closed when it is dropped"]
 pub struct Leadership<C: AnyOwnedConnection> {
     /// `None` once it is resigned.
@@ -259,7 +259,7 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         self.term.start
     }
 
-    /// Returns how long ago the last answered ping was sent.
+    /// Returns how long ago the last successful ping was sent.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.watched().silent_for()

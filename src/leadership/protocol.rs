@@ -24,7 +24,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
-    section::{ask::is_writable, hold::Hold, kill::kill_own, log_line::TARGET},
+    section::{hold::Hold, kill::kill_own, log_line::TARGET, queries::is_writable},
     session::IdleLimit,
     time::Backoff,
 };
@@ -34,7 +34,7 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-pub(super) fn unanswered(limit: Duration) -> CampaignError {
+pub(super) fn no_response(limit: Duration) -> CampaignError {
     CampaignError::NoConnection(format!("the server or the pool did not respond within {limit:.0?}").into())
 }
 

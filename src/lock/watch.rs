@@ -19,7 +19,7 @@ use crate::{
     driver::Driver,
     error::guard::KeepAliveError,
     name::names::Names,
-    section::{ask::longest_idle_time, log_line::TARGET},
+    section::{log_line::TARGET, queries::longest_idle_time},
     session::ConnectionId,
 };
 
@@ -29,14 +29,14 @@ type Callback = Box<dyn FnOnce() + Send>;
 
 /// The state of a session that [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) pings.
 ///
-/// All methods answer from memory. Call them as often as you like, from any thread.
+/// All methods do no I/O. Call them as often as you like, from any thread.
 pub struct Watch {
     start: Instant,
     /// When the loss was noticed.
     lost: OnceLock<Instant>,
-    /// When the last answered ping was sent, in nanoseconds after the start.
+    /// When the last successful ping was sent, in nanoseconds after the start.
     heard: AtomicU64,
-    /// After this long without an answer, the lock counts as lost.
+    /// After this long without a response, the lock counts as lost.
     longest_silence: Duration,
     on_loss: Mutex<Option<Callback>>,
     loss: Condvar,
@@ -45,7 +45,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// `start` is a moment before the last answer of the session.
+    /// `start` is a moment before the last response of the session.
     pub(crate) fn new(start: Instant, longest_silence: Duration, of: String) -> Self {
         let (lost, heard) = (OnceLock::new(), 0.into());
         Self { start, lost, heard, longest_silence, on_loss: Mutex::default(), loss: Condvar::new(), of }
@@ -83,7 +83,7 @@ impl Watch {
         }
     }
 
-    /// Returns how long ago the last answered ping was sent; before the first answer, the time since the start.
+    /// Returns how long ago the last successful ping was sent; before the first response, the time since the start.
     ///
     /// Once this is longer than the session's [`IdleLimit`](crate::IdleLimit), the server may have given the lock to another
     /// session.
@@ -123,7 +123,7 @@ impl Watch {
         let lost = scopeguard::guard((), |()| self.lose());
         let last = loop {
             let sent = self.elapsed();
-            if !self.is_answered(sent, ping()) {
+            if !self.note_response(sent, ping()) {
                 return None;
             }
             match watching.recv_timeout(interval.max(SHORTEST_INTERVAL)) {
@@ -137,8 +137,8 @@ impl Watch {
         last
     }
 
-    /// Notes the answer to a ping. Returns `false` if the lock counts as lost, which is logged.
-    pub(crate) fn is_answered<E: Display>(&self, sent: Duration, holds: Result<bool, E>) -> bool {
+    /// Notes the response to a ping. Returns `false` if the lock counts as lost, which is logged.
+    pub(crate) fn note_response<E: Display>(&self, sent: Duration, holds: Result<bool, E>) -> bool {
         match holds {
             Ok(true) if !self.is_lost() => {
                 self.heard(sent);
@@ -153,7 +153,7 @@ impl Watch {
         false
     }
 
-    /// Returns the time since the start. Asked when a ping is sent, for [`heard`](Self::heard) when it is answered.
+    /// Returns the time since the start. Asked when a ping is sent, for [`heard`](Self::heard) when it gets a response.
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }

@@ -98,7 +98,7 @@
 //! # Batches, and `KILL QUERY`
 //!
 //! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server drops the rest silently.
-//! Then the client waits for the next answer, and the server for the next statement. The lock is held until one of them gives up, by default
+//! Then the client waits for the next response, and the server for the next statement. The lock is held until one of them gives up, by default
 //! after 8 hours (`wait_timeout`). Any `batch_execute` of several statements has this fault, on MariaDB and on MySQL, with or without this
 //! crate.
 //!
@@ -350,7 +350,7 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not answer.
+/// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not respond.
 /// On a connection whose session this crate has killed, as after a failed migration, it returns [`NamedLockError::Broken`].
 pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
     const PREFIX: &str = "diesel-migrations";

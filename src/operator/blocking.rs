@@ -10,7 +10,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
-    section::ask::{describe_holder, who_holds},
+    section::queries::{describe_holder, who_holds},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -108,7 +108,7 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not answer.
+    /// Returns Diesel's error if the server does not respond.
     pub fn holders<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Vec<SessionInfo>> {
         ready(protocol::holders::<Blocking, C>(conn, self))
     }
@@ -190,7 +190,7 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer the simplest of the queries, or if the session has a `sql_select_limit`, which would
+/// Returns Diesel's error if the server does not respond to the simplest of the queries, or if the session has a `sql_select_limit`, which would
 /// hide rows.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> QueryResult<ServerReport> {
     ready(protocol::server_report::<Blocking, C>(conn))
@@ -200,7 +200,7 @@ pub fn server_report<C: AnyConnection>(conn: &mut C) -> QueryResult<ServerReport
 impl LockName {
     /// Returns whether this lock is free at this moment. One round trip.
     ///
-    /// The answer may be outdated when you get it. To acquire the lock if it is free, use
+    /// The result may be outdated when you get it. To acquire the lock if it is free, use
     /// [`try_with_named_lock`](crate::NamedLockExt::try_with_named_lock). The permits, and the shared lock, of this name are other locks: see
     /// [`NamedLock::holders`](crate::NamedLock::holders).
     ///
@@ -217,7 +217,7 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not answer.
+    /// Returns Diesel's error if the server does not respond.
     pub fn is_free<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<bool> {
         Ok(ready(who_holds::<Blocking, C>(conn, self))?.is_free())
     }
@@ -240,7 +240,7 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns Diesel's error if the server does not answer.
+    /// Returns Diesel's error if the server does not respond.
     pub fn holder<C: AnyConnection>(&self, conn: &mut C) -> QueryResult<Option<SessionInfo>> {
         ready(describe_holder::<Blocking, C>(conn, self))
     }

@@ -11,7 +11,7 @@ use crate::{
         cancel::{finished, poison_on_drop},
     },
     name::LockName,
-    section::ask::{describe_holder, who_holds},
+    section::queries::{describe_holder, who_holds},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -19,7 +19,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer.
+/// Returns Diesel's error if the server does not respond.
 pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<Output = QueryResult<bool>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
@@ -44,7 +44,7 @@ pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<O
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer.
+/// Returns Diesel's error if the server does not respond.
 pub fn holder<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
@@ -72,7 +72,7 @@ pub fn holder<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer.
+/// Returns Diesel's error if the server does not respond.
 pub fn holders<C: AnyConnection>(
     conn: &mut C,
     lock: &NamedLock,
@@ -187,7 +187,7 @@ pub fn kill_holder<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not answer the simplest of the queries.
+/// Returns Diesel's error if the server does not respond to the simplest of the queries.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);

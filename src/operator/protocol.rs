@@ -19,8 +19,8 @@ use crate::{
     lock::NamedLock,
     name::{LockName, slots::Slots},
     section::{
-        ask::{describe_session, holds_lock, who_am_i, who_holds},
         kill,
+        queries::{describe_session, holds_lock, who_am_i, who_holds},
     },
     session::{ConnectionId, SessionInfo},
 };

@@ -8,7 +8,7 @@ use std::fmt;
 pub struct ServerReport {
     /// The product.
     pub product: Product,
-    /// The server's answer to `VERSION()`.
+    /// The server's response to `VERSION()`.
     pub version: String,
     /// The findings, the most severe first.
     pub findings: Vec<Finding>,

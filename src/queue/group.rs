@@ -1,7 +1,7 @@
 //! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by `tests/models/queue`.
 //!
 //! A lock that is handed off from section to section is held by one session, which acquires it once. If the server says that this session
-//! holds the lock, then the session has held it since the grant. So one answer proves all hand-offs before it.
+//! holds the lock, then the session has held it since the grant. So one response proves all hand-offs before it.
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 
@@ -38,7 +38,7 @@ impl<S> Group<S> {
         Self(Arc::new(Shared { state, decided: Condvar::new(), holder }))
     }
 
-    /// Called before the lock is handed off without a question to the server.
+    /// Called before the lock is handed off without a query to the server.
     pub(crate) fn join(&self) -> Member<S> {
         let mut state = lock(&self.0.state);
         state.joined += 1;

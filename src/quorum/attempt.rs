@@ -1,4 +1,4 @@
-//! One attempt at the lock: what the [protocol](super::protocol) orders is sent to the nodes, and what they answer in time is heard.
+//! One attempt at the lock: sends the requests of the [protocol](super::protocol) to the nodes, and collects their responses.
 
 use std::{
     sync::{Arc, Weak},
@@ -11,7 +11,6 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use super::{
     Nodes,
     admission::Admission,
-    answers::Answers,
     error::{NodeReport, NodeState, QuorumError},
     links::Links,
     members::Members,
@@ -19,7 +18,8 @@ use super::{
     node::pool_is_full,
     node_set::NodeSet,
     part::Part,
-    protocol::{Answer, Order, Protocol, Step},
+    protocol::{Order, Protocol, Response, Step},
+    responses::Responses,
     same_server::find_same_server,
 };
 use crate::{
@@ -72,7 +72,7 @@ where
         admission: Weak<Admission>,
     ) -> Self {
         let members = Arc::new(Members::new(nodes.rules));
-        let common = Arc::new(Common { answers: Answers::new(), members, lock, limit, deadline, admission });
+        let common = Arc::new(Common { responses: Responses::new(), members, lock, limit, deadline, admission });
         let (protocol, parts) = (Protocol::new(nodes.rules), nodes.all.iter().map(|_| Part::new()).collect());
         Self {
             links: Links::new(&nodes.all, common.clone()),
@@ -161,7 +161,7 @@ where
 
     /// Lends the connection of the home, or of the next member if the home has just been lost, with the number of its node.
     ///
-    /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is old, the node is asked
+    /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is old, the node is queried
     /// again before its connection is lent.
     pub(super) fn lend(&mut self) -> Option<(usize, Box<Guard<M>>)> {
         let mut known: NodeSet = self.all().iter().filter(|node| self.parts[*node].is_known()).collect();
@@ -291,7 +291,7 @@ where
     fn ask(&mut self, order: Order, nodes: NodeSet) -> Step {
         let now = Instant::now();
         let limit = match order {
-            // Also after the deadline, a node has its time for an answer.
+            // Also after the deadline, a node has its response time limit.
             Order::Wait => {
                 let waits_until = self.common.deadline.instant().map(|deadline| deadline.max(now));
                 waits_until.and_then(|until| until.checked_add(self.nodes.answer_within))
@@ -304,7 +304,7 @@ where
                 && let Err(state) = self.links.connect(node)
             {
                 self.parts[node].state = state;
-                step = self.protocol.hear(node, Answer::Out);
+                step = self.protocol.hear(node, Response::Out);
                 continue;
             }
             self.links.ask(node, Task::Execute(order), limit);
@@ -347,37 +347,37 @@ where
 
     fn note(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
         let part = &mut self.parts[node];
-        let answer = match reply {
+        let response = match reply {
             Reply::Connected(found) => {
                 part.learn(Some(found));
-                Answer::Done
+                Response::Done
             }
             Reply::Granted => {
                 part.state = NodeState::Held;
                 self.common.members.grant(node);
-                Answer::Done
+                Response::Done
             }
             Reply::Busy => {
                 part.state = NodeState::Busy;
-                Answer::Busy
+                Response::Busy
             }
             Reply::Released { left_open } => {
                 // A connection that is marked broken only looked as if a transaction were open.
                 self.left_open = self.left_open.take().filter(|(of, _)| left_open || *of != node);
                 part.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
-                Answer::Done
+                Response::Done
             }
             Reply::Failed(state) => {
                 part.state = state;
                 self.links.cut(node);
-                Answer::Out
+                Response::Out
             }
             Reply::Lent(..) | Reply::Described(_) => unreachable!("no order was to do that"),
         };
-        self.protocol.hear(node, answer)
+        self.protocol.hear(node, response)
     }
 
-    /// These nodes are out, unless their answers have come at the last moment.
+    /// These nodes are out, unless their responses have come at the last moment.
     fn give_up(&mut self, nodes: NodeSet) -> Option<Step> {
         let mut step = None;
         for node in nodes.iter() {
@@ -386,7 +386,7 @@ where
                 None => {
                     self.nodes.all[node].mark_down(&NodeState::Silent);
                     self.parts[node].state = NodeState::Silent;
-                    self.protocol.hear(node, Answer::Out)
+                    self.protocol.hear(node, Response::Out)
                 }
             };
         }

@@ -27,7 +27,7 @@ where
 
     /// Adds a node: a server with this name, and a pool that leads to it.
     ///
-    /// All programs must give the same names to the same servers. The names decide the order in which nodes are asked.
+    /// All programs must give the same names to the same servers. The names decide the order in which nodes are queried.
     ///
     /// A section needs a connection of each pool while it waits for the lock and while it holds it, and now and then another one of its
     /// home, and of a node that it waits for. So each pool must be larger than the number of sections, over different locks, that wait or run at
@@ -57,8 +57,8 @@ where
         self
     }
 
-    /// Sets how long a node may take for each answer: to a connection, an acquire that does not wait, and a release. A node that takes longer
-    /// counts as silent. The section continues without it. Later sections leave it out until it answers again.
+    /// Sets how long a node may take for each response: to a connection, an acquire that does not wait, and a release. A node that takes longer
+    /// counts as silent. The section continues without it. Later sections leave it out until it responds again.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {
@@ -71,7 +71,7 @@ where
     /// # Errors
     ///
     /// Returns [`InvalidQuorum`] if there are fewer than three nodes or more than 64, if two have the same name, if the home is none of
-    /// them, or if the time for an answer is not from 1 millisecond to 1 hour.
+    /// them, or if the response time limit is not from 1 millisecond to 1 hour.
     pub fn build(mut self) -> Result<Quorum<M>, InvalidQuorum> {
         const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
         if !TIMES.contains(&self.answer_within) {

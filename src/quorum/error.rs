@@ -98,7 +98,7 @@ impl QuorumError {
         matches!(self, Self::Timeout { .. })
     }
 
-    /// Returns whether the closure has run: the first question before a retry.
+    /// Returns whether the closure has run: what to check before a retry.
     #[must_use]
     pub fn work_ran(&self) -> bool {
         match self {
@@ -137,17 +137,17 @@ pub enum NodeState {
     HeldBy(Box<SessionInfo>),
     /// The same, and it was not asked which.
     Busy,
-    /// No other session held the lock when the node was asked.
+    /// No other session held the lock when the node was queried.
     Free,
     /// It confirmed that the lock was held to the end.
     Confirmed,
     /// It can't be used, or did not confirm, for this reason.
     Failed(String),
-    /// It did not answer in time.
+    /// It did not respond in time.
     Silent,
     /// It granted the lock, and is not known to be lost.
     Held,
-    /// It was not asked for the lock.
+    /// The lock was not requested there.
     NotAsked,
 }
 
@@ -209,7 +209,7 @@ pub enum InvalidQuorum {
     /// There is no node of the name that was given to `home` or `required_home`.
     #[error("the home `{}` is not a node of the quorum: use the name of a node", excerpt(.0))]
     UnknownHome(String),
-    /// The time for an answer is zero or too long.
+    /// The response time limit is zero or too long.
     #[error("invalid `answer_within` {0:?}: must be from 1 millisecond to 1 hour")]
     AnswerWithin(Duration),
     /// The lock is one over several names, a permit, shared, or reentrant.

@@ -113,7 +113,7 @@ where
     /// Returns whether the lock is known to be lost: so many nodes are that the rest is no majority. Once `true`, it stays `true`, and the
     /// release returns [`QuorumError::Lost`].
     ///
-    /// Answers from memory. A session that was killed is noticed within a third of the [idle limit](crate::NamedLock::idle_limit), and a
+    /// Does no I/O. A session that was killed is noticed within a third of the [idle limit](crate::NamedLock::idle_limit), and a
     /// node that is silent within two thirds.
     #[must_use]
     pub fn is_lost(&self) -> bool {

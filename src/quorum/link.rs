@@ -28,7 +28,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     tasks: Sender<Task<M>>,
-    /// That of its answers.
+    /// That of its responses.
     slot: usize,
 }
 
@@ -39,7 +39,7 @@ where
 {
     pub(super) fn to(node: Arc<Node<M>>, index: usize, common: Arc<Common<M>>) -> io::Result<Self> {
         let (tasks, received) = mpsc::channel();
-        let slot = common.answers.open();
+        let slot = common.responses.open();
         let worker = Worker::new(node, index, slot, common);
         thread::Builder::new().name("named-lock-link".into()).spawn(move || worker.serve(&received))?;
         Ok(Self { tasks, slot })

@@ -1,16 +1,16 @@
-//! The links of one attempt, and the answers that are awaited from them.
+//! The links of one attempt, and the responses that are awaited from them.
 
 use std::{sync::Arc, thread, time::Instant};
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    answers::Late,
     error::NodeState,
     link::Link,
     message::{Common, Guard, Reply, Task},
     node::Node,
     node_set::NodeSet,
+    responses::Late,
 };
 use crate::{
     driver::status::{self, AnyConnection},
@@ -35,7 +35,7 @@ where
 {
     node: Arc<Node<M>>,
     link: Option<Link<M>>,
-    /// When the answer that is awaited must be there.
+    /// When the response that is awaited must be there.
     due: Option<Instant>,
 }
 
@@ -84,18 +84,18 @@ where
     /// The same, for a thread that may be waiting for a silent server.
     pub(super) fn dismiss(&mut self, node: usize) {
         if let Some(link) = &self.nodes[node].link {
-            self.common.answers.expect(link.slot());
+            self.common.responses.expect(link.slot());
             drop(self.abandon(node));
         }
     }
 
-    /// Sends a task whose answer is awaited until `due`.
+    /// Sends a task whose response is awaited until `due`.
     pub(super) fn ask(&mut self, node: usize, task: Task<M>, due: Option<Instant>) {
         self.nodes[node].due = due;
         self.awaited.insert(node);
         match &self.nodes[node].link {
-            Some(link) if self.common.answers.expect(link.slot()) => drop(link.send(task)),
-            // Nobody answers.
+            Some(link) if self.common.responses.expect(link.slot()) => drop(link.send(task)),
+            // Nobody responds.
             _ => self.nodes[node].due = Some(Instant::now()),
         }
     }
@@ -114,26 +114,26 @@ where
         }
     }
 
-    /// When the first of the awaited answers must be there.
+    /// When the first of the awaited responses must be there.
     pub(super) fn due(&self) -> Option<Instant> {
         self.awaited.iter().filter_map(|node| self.nodes[node].due).min()
     }
 
-    /// The nodes whose answers are late.
+    /// The nodes whose responses are late.
     pub(super) fn late(&self) -> NodeSet {
         let now = Instant::now();
         self.awaited.iter().filter(|node| self.nodes[*node].due.is_some_and(|due| due <= now)).collect()
     }
 
-    /// Waits for the next answer. `None`: none is awaited, or one is late.
+    /// Waits for the next response. `None`: none is awaited, or one is late.
     pub(super) fn next_due(&mut self) -> Option<(usize, Reply<M>)> {
         let due = self.due()?;
         self.next(Some(due))
     }
 
-    /// Waits for the next answer. `None`: there is none until then.
+    /// Waits for the next response. `None`: there is none until then.
     pub(super) fn next(&mut self, until: Option<Instant>) -> Option<(usize, Reply<M>)> {
-        let (slot, reply) = self.common.answers.next(until)?;
+        let (slot, reply) = self.common.responses.next(until)?;
         let is_its = |linked: &Linked<M>| linked.link.as_ref().is_some_and(|link| link.slot() == slot);
         let node = self.nodes.iter().position(is_its).expect("a link whose answer is awaited stays");
         self.awaited.remove(node);
@@ -146,19 +146,19 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Nobody awaits the node's answer any more. Returns it if it has come at the last moment. Otherwise, the link is cut.
+    /// Nobody awaits the node's response any more. Returns it if it has come at the last moment. Otherwise, the link is cut.
     pub(super) fn abandon(&mut self, node: usize) -> Option<Reply<M>> {
         self.awaited.remove(node);
         let linked = &mut self.nodes[node];
         let slot = linked.link.as_ref()?.slot();
         // Counted before it is one, because its thread may end at once.
         linked.node.add_stray();
-        let late = self.common.answers.abandon(slot);
+        let late = self.common.responses.abandon(slot);
         if !matches!(late, Late::Stray) {
             linked.node.end_stray();
         }
         match late {
-            Late::Answer(reply) => Some(reply),
+            Late::Response(reply) => Some(reply),
             Late::Stray | Late::Gone => {
                 self.common.members.listen_to(node, None);
                 linked.link = None;

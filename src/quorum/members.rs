@@ -24,7 +24,7 @@ struct Known {
     lost_early: NodeSet,
     /// A member that was silent for longer is lost.
     longest_silence: Vec<Duration>,
-    /// When each node granted the lock, or when the last answered question was sent.
+    /// When each node granted the lock, or when the last successful query was sent.
     heard: Vec<Instant>,
     /// Why each node was lost. `None`: it is not, or it was silent.
     reasons: Vec<Option<String>>,
@@ -109,7 +109,7 @@ impl Members {
         }
     }
 
-    /// The session has answered that it holds the lock, to a question that was sent at `sent`.
+    /// The session has responded that it holds the lock, to a query that was sent at `sent`.
     pub(super) fn hear(&self, Voice { node, thread }: Voice, sent: Instant) {
         let mut known = self.lock();
         if known.speakers[node] != Some(thread) {
@@ -127,7 +127,7 @@ impl Members {
         }
     }
 
-    /// The session could not be asked, for a reason that says nothing about it. That proves nothing, but is no silence either.
+    /// The session could not be queried, for a reason that says nothing about it. That proves nothing, but is no silence either.
     pub(super) fn excuse(&self, Voice { node, thread }: Voice) {
         let mut known = self.lock();
         if known.speakers[node] == Some(thread) {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_acquired_again_counts_once_a_majority_has_answered_since() {
+    fn a_node_that_is_acquired_again_counts_once_a_majority_has_responded_since() {
         let members = of_three(FOR_EVER);
         let before = Instant::now();
         members.lose(of(2), killed());

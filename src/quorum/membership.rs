@@ -5,7 +5,7 @@ use super::{node_set::NodeSet, protocol::Rules};
 /// The members of a lock: a majority, or it is lost for good.
 ///
 /// A node that was lost, or not held at first, may be acquired by another session while the closure runs. Alone, that proves nothing: others may
-/// have held a majority before. So it counts only when a majority of the members has answered that they still hold the lock, to questions that
+/// have held a majority before. So it counts only when a majority of the members has responded that they still hold the lock, to queries that
 /// were sent after the grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership<T> {
@@ -18,7 +18,7 @@ pub struct Membership<T> {
 struct Candidate<T> {
     node: usize,
     granted: T,
-    /// The members that have answered since.
+    /// The members that have responded since.
     confirmed: NodeSet,
 }
 
@@ -48,7 +48,7 @@ impl<T: PartialOrd> Membership<T> {
         self.candidates.push(Candidate { node, granted: now, confirmed: NodeSet::default() });
     }
 
-    /// The session of this node has answered that it holds the lock, to a question that was sent at `sent`.
+    /// The session of this node has responded that it holds the lock, to a query that was sent at `sent`.
     pub fn hear(&mut self, node: usize, sent: &T) {
         if !self.members.contains(node) {
             return;

@@ -8,7 +8,7 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    admission::Admission, answers::Answers, error::NodeState, members::Members, protocol::Order, sql::ServerInfo,
+    admission::Admission, error::NodeState, members::Members, protocol::Order, responses::Responses, sql::ServerInfo,
 };
 use crate::{
     driver::status::AnyConnection,
@@ -32,13 +32,13 @@ where
     Lend {
         looks: bool,
     },
-    /// The only one without an answer.
+    /// The only one without a response.
     TakeBack(Box<Guard<M>>),
     /// Say who holds the lock.
     Describe,
 }
 
-/// The thread's answer.
+/// The thread's response.
 pub(super) enum Reply<M>
 where
     M: ManageConnection,
@@ -56,8 +56,8 @@ where
     Failed(NodeState),
 }
 
-/// How many times within its idle limit a session is asked whether it holds the lock.
-const QUESTIONS_PER_LIMIT: u32 = 3;
+/// How many times within its idle limit a session must confirm that it holds the lock.
+const QUERIES_PER_LIMIT: u32 = 3;
 
 /// What all links of a section share.
 pub(super) struct Common<M>
@@ -65,7 +65,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    pub(super) answers: Answers<Reply<M>>,
+    pub(super) responses: Responses<Reply<M>>,
     pub(super) members: Arc<Members>,
     pub(super) lock: NamedLock,
     pub(super) limit: IdleLimit,
@@ -82,9 +82,9 @@ where
         &self.lock.names()[0]
     }
 
-    /// How often a session is asked, so that it is not idle for too long: it may have shorter timeouts than the limit.
+    /// How often a session is queried, so that it is not idle for too long: it may have shorter timeouts than the limit.
     pub(super) fn interval(&self, timeouts: Option<Timeouts>) -> Duration {
         let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.limit.seconds());
-        Duration::from_secs(limit) / QUESTIONS_PER_LIMIT
+        Duration::from_secs(limit) / QUERIES_PER_LIMIT
     }
 }

@@ -1,7 +1,6 @@
 //! One lock over a majority of servers: it survives the loss of a server, and works on Galera and Group Replication.
 
 mod admission;
-mod answers;
 mod attempt;
 mod builder;
 mod error;
@@ -15,6 +14,7 @@ mod node;
 mod node_set;
 mod part;
 mod protocol;
+mod responses;
 mod same_server;
 mod sql;
 mod worker;
@@ -70,7 +70,7 @@ type Turn = line::Turn<LockName, Infallible>;
 /// static BILLING: NamedLock = NamedLock::from_static("billing");
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     // Not `Pool::new`, which waits until the server answers. No idle connections, which r2d2 would try to make again and again.
+///     // Not `Pool::new`, which waits until the server responds. No idle connections, which r2d2 would try to make again and again.
 ///     let pool = |url: &str| {
 ///         Pool::builder().min_idle(Some(0)).build_unchecked(ConnectionManager::<MysqlConnection>::new(url))
 ///     };
@@ -112,14 +112,14 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// | what | limit | default |
 /// |---|---|---|
-/// | each answer of a node: connection, acquire without waiting, release | [`answer_within`](QuorumBuilder::answer_within) | 1 second |
+/// | each response of a node: connection, acquire without waiting, release | [`answer_within`](QuorumBuilder::answer_within) | 1 second |
 /// | a session that is silent, at the server | [`idle_limit`](NamedLock::idle_limit) of the lock | 30 seconds |
 ///
-/// A node that does not answer costs one section that time. Later sections leave it out, until a thread in the background finds that it answers
+/// A node that does not respond costs one section that time. Later sections leave it out, until a thread in the background finds that it responds
 /// again. At the end of a section, 20 ms are enough for nodes whose confirmation is not needed.
 ///
 /// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten times the time for an
-/// answer. Its end takes at most three times the time for an answer. The closure's own statements have no limit.
+/// response. Its end takes at most three times the response time limit. The closure's own statements have no limit.
 ///
 /// # What `Ok` means
 ///
@@ -171,7 +171,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// The default time for an [answer](QuorumBuilder::answer_within): 1 second.
+    /// The default time limit for a [response](QuorumBuilder::answer_within): 1 second.
     pub const DEFAULT_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
     /// The [idle limit](NamedLock::idle_limit) of a lock that has none: 30 seconds.
@@ -206,7 +206,7 @@ where
 
     /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session holds it.
     ///
-    /// It waits for connections and answers as [`run`](Self::run) does.
+    /// It waits for connections and responses as [`run`](Self::run) does.
     ///
     /// # Errors
     ///

@@ -21,12 +21,12 @@ use crate::{
         blocking::{Blocking, ready},
         status::AnyConnection,
     },
-    section::{ask::ping, log_line::TARGET},
+    section::{log_line::TARGET, queries::ping},
 };
 
 /// If so many threads still wait for a server although nobody waits for them, no section asks it.
 const MOST_STRAYS: usize = 32;
-/// A probe that has no answer after this many times the time for an answer is followed by another one, on another connection.
+/// A probe that has no response after this many times the response time limit is followed by another one, on another connection.
 const NEXT_PROBE: u32 = 3;
 
 pub(super) fn pool_is_full() -> NodeState {
@@ -44,11 +44,11 @@ pub(super) struct Node<M: ManageConnection> {
 
 #[derive(Default)]
 struct Health {
-    /// Why sections don't ask it, until a probe finds that it answers.
+    /// Why sections don't ask it, until a probe finds that it responds.
     down: Option<NodeState>,
     /// The check of any section's home has timed out, and the server has not responded since.
     is_silent: bool,
-    /// Threads whose answers nobody awaits any more.
+    /// Threads whose responses nobody awaits any more.
     strays: usize,
     /// Threads that look whether it is there.
     probes: u32,
@@ -65,7 +65,7 @@ where
         Self { name, pool, answer_within, place: OnceLock::new(), health: Mutex::default() }
     }
 
-    /// Returns why no section may ask it, if none may. Then a thread looks whether it is back, and another one if that hangs.
+    /// Returns why no section may ask it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
     pub(super) fn check_up(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
         let (down, strays) = (health.down.clone(), health.strays);
@@ -103,26 +103,26 @@ where
         self.lock().is_silent = false;
     }
 
-    /// Asks on a connection of the pool, in a thread, since a connection that was forgotten on the way never answers.
+    /// Asks on a connection of the pool, in a thread, since a connection that was forgotten on the way never responds.
     ///
     /// # Errors
     ///
-    /// Returns `Timeout` if there was no answer in time, and `Disconnected` if nothing could be asked.
+    /// Returns `Timeout` if there was no response in time, and `Disconnected` if nothing could be asked.
     pub(super) fn ask<T: Send + 'static>(
         self: &Arc<Self>,
-        question: impl FnOnce(&mut PooledConnection<M>) -> Option<T> + Send + 'static,
+        query: impl FnOnce(&mut PooledConnection<M>) -> Option<T> + Send + 'static,
     ) -> Result<T, RecvTimeoutError> {
-        let (answers, answered) = mpsc::channel();
+        let (responses, responded) = mpsc::channel();
         let node = self.clone();
         let asking = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
             let conn = node.pool.get_timeout(node.answer_within * 3 / 4);
-            if let Some(answer) = conn.ok().and_then(|mut conn| question(&mut conn)) {
+            if let Some(response) = conn.ok().and_then(|mut conn| query(&mut conn)) {
                 node.note_response();
-                let _ = answers.send(answer);
+                let _ = responses.send(response);
             }
         });
         asking.map_err(|_| RecvTimeoutError::Disconnected)?;
-        answered
+        responded
             .recv_timeout(self.answer_within)
             .inspect_err(|error| self.lock().is_silent |= *error == RecvTimeoutError::Timeout)
     }
@@ -136,7 +136,7 @@ where
         self.lock().strays -= 1;
     }
 
-    /// It gave no answer. From now on, sections leave it out, and a thread looks whether it is back.
+    /// It gave no response. From now on, sections leave it out, and a thread looks whether it is back.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
@@ -145,8 +145,8 @@ where
         self.probe();
     }
 
-    /// Whether the server answers other connections, as far as is known, for a caller whose own connection waits for a lock. Asked again and
-    /// again, at intervals of the time for an answer.
+    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits for a lock. Asked again and
+    /// again, at intervals of the response time limit.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probed = self.lock().probed;
         self.probe();
@@ -170,8 +170,8 @@ where
         let _ = thread::Builder::new().name("named-lock-probe".into()).spawn(|| probe.until_up());
     }
 
-    /// `None`: the pool has no connection to spare, so the server can't be asked.
-    fn answers(&self) -> Option<bool> {
+    /// `None`: the pool has no connection to spare, so the server can't be queried.
+    fn responses(&self) -> Option<bool> {
         // A section that waits asks at intervals of that time. It must not take a full pool for a silent server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
@@ -202,11 +202,11 @@ where
 {
     fn until_up(mut self) {
         while let Some(node) = self.node.upgrade() {
-            let answers = node.answers();
+            let responses = node.responses();
             let mut health = node.lock();
-            health.is_silent &= answers != Some(true);
+            health.is_silent &= responses != Some(true);
             // Discard this result if a newer probe has started.
-            if answers == Some(true) && health.probed == Some(self.began) {
+            if responses == Some(true) && health.probed == Some(self.began) {
                 let was_down = health.down.take().is_some();
                 drop(health);
                 if was_down {
@@ -214,7 +214,7 @@ where
                 }
                 return;
             }
-            if health.probed != Some(self.began) || health.down.is_none() && answers.is_none() {
+            if health.probed != Some(self.began) || health.down.is_none() && responses.is_none() {
                 return;
             }
             let is_news = health.down.is_none();

@@ -11,7 +11,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(1);
 pub(super) struct Part {
     /// Where it leads, once it is connected.
     pub(super) found: Option<ServerInfo>,
-    /// When it was asked for that.
+    /// When that was queried.
     asked: Instant,
     pub(super) state: NodeState,
 }

@@ -1,8 +1,8 @@
 //! The protocol of a quorum: what is asked of which node, and when that is a lock. No I/O, no clock and no thread, and so model-checked
 //! by `tests/models/quorum`.
 //!
-//! The nodes are in the order of their names, which is the same for all clients. A round asks some of them at once. When each has answered, or
-//! counts as [`Out`](Answer::Out), the next round follows.
+//! The nodes are in the order of their names, which is the same for all clients. A round asks some of them at once. When each has responded, or
+//! counts as [`Out`](Response::Out), the next round follows.
 
 use super::node_set::NodeSet;
 
@@ -41,12 +41,12 @@ pub enum Order {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum Response {
     /// What was ordered, is so.
     Done,
     /// Another session holds the lock; after a wait, until the deadline.
     Busy,
-    /// No answer, an error, or an answer that was not expected. The session counts for nothing any more.
+    /// No response, an error, or a response that was not expected. The session counts for nothing any more.
     Out,
 }
 
@@ -74,7 +74,7 @@ pub struct Protocol {
     live: NodeSet,
     held: NodeSet,
     busy: NodeSet,
-    /// The nodes that have not answered yet.
+    /// The nodes that have not responded yet.
     asked: NodeSet,
     confirmed: NodeSet,
 }
@@ -122,12 +122,12 @@ impl Protocol {
         self.held
     }
 
-    /// The nodes whose answers are awaited.
+    /// The nodes whose responses are awaited.
     pub fn asked(&self) -> NodeSet {
         self.asked
     }
 
-    /// Continues without the answers that are still awaited, if they are not needed: enough is confirmed, or will be by the first member.
+    /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be by the first member.
     /// Until the end they may still come, and count.
     pub fn hurry(&mut self) -> Option<Step> {
         match self.phase {
@@ -139,22 +139,22 @@ impl Protocol {
         }
     }
 
-    /// Notes an answer. Returns the next step if it was the last one of the round.
-    pub fn hear(&mut self, node: usize, answer: Answer) -> Option<Step> {
+    /// Notes a response. Returns the next step if it was the last one of the round.
+    pub fn hear(&mut self, node: usize, response: Response) -> Option<Step> {
         self.asked.remove(node);
-        match (self.phase, answer) {
-            (_, Answer::Out) => {
+        match (self.phase, response) {
+            (_, Response::Out) => {
                 self.live.remove(node);
                 self.held.remove(node);
             }
-            (Phase::First | Phase::Others | Phase::InOrder | Phase::Rest, Answer::Done) => self.held.insert(node),
+            (Phase::First | Phase::Others | Phase::InOrder | Phase::Rest, Response::Done) => self.held.insert(node),
             (Phase::RollingBack | Phase::ReleasingOthers | Phase::ReleasingFirst, _) => {
                 self.held.remove(node);
                 self.confirmed.insert(node);
             }
             (Phase::BackingOff | Phase::GivingUp(_), _) => self.held.remove(node),
-            (_, Answer::Busy) => self.busy.insert(node),
-            (_, Answer::Done) => {}
+            (_, Response::Busy) => self.busy.insert(node),
+            (_, Response::Done) => {}
         }
         self.asked.is_empty().then(|| self.next())
     }

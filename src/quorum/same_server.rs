@@ -12,7 +12,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
-    section::ask::who_holds,
+    section::queries::who_holds,
     statement::holder::ServerIncarnation,
 };
 

@@ -55,7 +55,7 @@ cached!(ReadServerInfo => ReadServerInfo);
 
 impl Statement for ReadServerInfo {
     type Row = (Option<Vec<u8>>, ServerIncarnationRow, Option<i64>, <ReadTimeouts as Statement>::Row);
-    type Answer = ServerInfo;
+    type Response = ServerInfo;
 
     fn read(&self, (place, run, read_only, timeouts): Self::Row) -> ServerInfo {
         let place = ServerId(String::from_utf8_lossy(&place.unwrap_or_default()).into_owned());

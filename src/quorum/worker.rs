@@ -29,17 +29,17 @@ use crate::{
     error::{NamedLockError, guard::GuardError},
     lock::blocking::section::kill_silently,
     section::{
-        ask::{describe_holder, held_on, ping},
         idle_limit::{restore_timeouts, shorten_timeouts},
         log_line::TARGET,
+        queries::{describe_holder, held_on, ping},
     },
     session::ConnectionId,
     statement::{holder::ServerIncarnation, session::Timeouts},
     time::Timeout,
 };
 
-/// After so many questions without an answer, a node is lost. The server frees the lock after all of the session's limit.
-const UNANSWERED: u32 = 2;
+/// After so many queries without a response, a node is lost. The server frees the lock after all of the session's limit.
+const NO_RESPONSE: u32 = 2;
 
 /// The thread of a link.
 pub(super) struct Worker<M>
@@ -51,7 +51,7 @@ where
     voice: Voice,
     common: Arc<Common<M>>,
     seat: Seat<M>,
-    /// When the session was last asked something, or looked after.
+    /// When the session was last sent a statement.
     asked: Instant,
     /// When the server was last known to be reachable, while the closure has its connection.
     reached: Instant,
@@ -59,7 +59,7 @@ where
     run: Option<ServerIncarnation>,
     /// The session's timeouts before they were shortened.
     timeouts: Option<Timeouts>,
-    /// How often the session is asked.
+    /// How often the session is queried.
     interval: Duration,
 }
 
@@ -94,12 +94,12 @@ where
                     continue;
                 }
                 // Nobody wants it any more.
-                _ if self.common.answers.is_abandoned(self.voice.thread) => return,
+                _ if self.common.responses.is_abandoned(self.voice.thread) => return,
                 Task::Execute(order) => self.carry_out(order),
                 Task::Lend { looks } => self.lend(looks),
                 Task::Describe => Reply::Described(self.describe()),
             };
-            match self.common.answers.answer(self.voice.thread, reply) {
+            match self.common.responses.response(self.voice.thread, reply) {
                 Ok(()) => {}
                 Err(Reply::Lent(guard, _)) => return self.take_back(guard),
                 Err(_) => return,
@@ -188,7 +188,7 @@ where
         }
     }
 
-    /// `None`: it could not be asked. The error is why it does not.
+    /// `None`: it could not be queried. The error is why it does not.
     fn still_holds(&mut self) -> Option<Result<(), String>> {
         let (session, holds) = match &mut self.seat {
             Seat::Holding(guard) => match guard.still_holds() {
@@ -202,12 +202,12 @@ where
                     let (found, server) = ready(held_on::<Blocking, _>(conn, common.name())).ok()?;
                     Some(server.is_still(&run) && found.holder == Some(session))
                 };
-                let mut answer = self.node.ask(ask.clone());
-                if answer == Err(RecvTimeoutError::Timeout) {
+                let mut response = self.node.ask(ask.clone());
+                if response == Err(RecvTimeoutError::Timeout) {
                     // Perhaps only that connection was forgotten on the way.
-                    answer = self.node.ask(ask);
+                    response = self.node.ask(ask);
                 }
-                (session, answer.ok()?)
+                (session, response.ok()?)
             }
             Seat::Empty | Seat::Connected(_) => return None,
         };
@@ -224,7 +224,7 @@ where
     }
 
     fn connect(&mut self) -> Reply<M> {
-        // The limit of those that wait for this thread includes the questions below.
+        // The limit of those that wait for this thread includes the queries below.
         let mut conn = match self.node.pool.get_timeout(self.node.answer_within * 9 / 10) {
             Ok(conn) => conn,
             Err(error) => {
@@ -255,7 +255,7 @@ where
             return failed(error);
         }
         self.interval = self.common.interval(Some(found.timeouts));
-        self.common.members.set_longest_silence(self.voice, self.interval * UNANSWERED);
+        self.common.members.set_longest_silence(self.voice, self.interval * NO_RESPONSE);
         self.run = Some(found.run.clone());
         self.asked = Instant::now();
         self.seat = Seat::Connected(conn);
@@ -395,12 +395,12 @@ where
         let (node, common, thread) = (self.node.clone(), self.common.clone(), self.voice.thread);
         // Also if a hook panics here.
         let _last = scopeguard::guard((), |()| {
-            if common.answers.leave(thread) {
+            if common.responses.leave(thread) {
                 node.end_stray();
             }
         });
         if thread::panicking() {
-            let _ = self.common.answers.answer(self.voice.thread, failed("its thread has panicked"));
+            let _ = self.common.responses.response(self.voice.thread, failed("its thread has panicked"));
             self.drop_broken();
         } else {
             self.leave();

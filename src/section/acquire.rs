@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use diesel::result::Error;
 
 use super::{
-    ask::{holds_lock, ping, who_holds},
     hold::Hold,
     idle_limit::limit_idle_time,
     kill::kill_holder,
     log_line,
+    queries::{holds_lock, ping, who_holds},
     waiting::{timed_out, wait_for_lock},
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     },
     session::{ConnectionId, IdleLimit},
     statement::{
-        acquire::Answer,
+        acquire::Response,
         release::{self, ReleaseLock},
         several::MAX_BATCH,
     },
@@ -190,8 +190,8 @@ impl Hold {
     ) -> Result<bool, NamedLockError> {
         match who_holds::<D, C>(conn, self.name(index)).await {
             Ok(found) => {
-                self.was_not_held = !found.is_asker();
-                self.check_session::<D, C>(conn, index, found.asker).map(|()| found.is_asker())
+                self.was_not_held = !found.is_own_session();
+                self.check_session::<D, C>(conn, index, found.own_session).map(|()| found.is_own_session())
             }
             Err(source) => {
                 // No lock is in doubt, but the connection is.
@@ -208,20 +208,20 @@ impl Hold {
         wait: Timeout,
     ) -> Result<(), NamedLockError> {
         self.in_doubt = true;
-        let answer = wait_for_lock::<D, C>(conn, self.name(self.held), deadline, wait).await?;
-        self.check_answer::<D, C>(conn, answer, deadline).await
+        let response = wait_for_lock::<D, C>(conn, self.name(self.held), deadline, wait).await?;
+        self.check_response::<D, C>(conn, response, deadline).await
     }
 
     /// Whether the next lock, and those that were requested with it, are held now.
-    pub(super) async fn check_answer<D: Driver<C>, C>(
+    pub(super) async fn check_response<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
-        answer: Answer,
+        response: Response,
         deadline: Deadline,
     ) -> Result<(), NamedLockError> {
         let name = self.name(self.held).clone();
-        match answer {
-            Answer::Granted(session) => {
+        match response {
+            Response::Granted(session) => {
                 let checked = self.check_session::<D, C>(conn, self.held, session);
                 if checked.is_err() {
                     // If that fails, the other session may end with this connection, which is marked.
@@ -229,13 +229,13 @@ impl Hold {
                 }
                 checked
             }
-            Answer::Unclear => Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: None }),
-            Answer::GrantedUnderPseudoId => Err(self.refuse_pseudo_id::<D, C>(conn, name, deadline).await),
-            Answer::HeldBefore(session) => {
+            Response::Unclear => Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: None }),
+            Response::GrantedUnderPseudoId => Err(self.refuse_pseudo_id::<D, C>(conn, name, deadline).await),
+            Response::HeldBefore(session) => {
                 self.in_doubt = false;
                 Err(NamedLockError::AlreadyHeld { name, connection_id: Some(session) })
             }
-            Answer::Busy => {
+            Response::Busy => {
                 self.in_doubt = false;
                 Err(timed_out(name, deadline))
             }
@@ -275,15 +275,15 @@ impl Hold {
                 return NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) };
             }
         };
-        let seen_as = found.holder.unwrap_or(found.asker);
-        let release = ReleaseLock { name: &name, session: found.asker.get(), seen_as };
+        let seen_as = found.holder.unwrap_or(found.own_session);
+        let release = ReleaseLock { name: &name, session: found.own_session.get(), seen_as };
         let source = match D::query(conn, &release).await {
-            Ok(release::Answer::Released | release::Answer::HeldAgain) => {
+            Ok(release::Response::Released | release::Response::HeldAgain) => {
                 self.in_doubt = false;
-                let (connection_id, pseudo_thread_id) = (seen_as, found.asker);
+                let (connection_id, pseudo_thread_id) = (seen_as, found.own_session);
                 return NamedLockError::PseudoThreadId { name, connection_id, pseudo_thread_id };
             }
-            Ok(release::Answer::NotHeld | release::Answer::OtherSession) => None,
+            Ok(release::Response::NotHeld | release::Response::OtherSession) => None,
             Err(source) => Some(source),
         };
         NamedLockError::Interrupted { name, waited: deadline.elapsed(), source }
@@ -293,7 +293,7 @@ impl Hold {
         who_holds::<D, C>(conn, name).await.is_ok_and(|found| found.holder == Some(self.session))
     }
 
-    /// After an acquire with no clear answer, the lock may be held.
+    /// After an acquire with no clear response, the lock may be held.
     ///
     /// Release it if it was seen to be free before. Otherwise don't: it may belong to an outer section, which would then continue
     /// without its lock. Killing the session is safe for both.

@@ -2,7 +2,7 @@
 
 use diesel::result::QueryResult;
 
-use super::ask::{is_in_transaction, roll_back_plainly};
+use super::queries::{is_in_transaction, roll_back_plainly};
 use crate::{
     driver::{Driver, retry::query_with_retry},
     session::ConnectionId,

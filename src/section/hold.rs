@@ -8,10 +8,10 @@ use std::{
 use diesel::result::QueryResult;
 
 #[cfg(feature = "blocking")]
-use super::ask::held_on;
+use super::queries::held_on;
 use super::{
-    ask::{holds_lock, is_writable, who_holds},
     kill::kill_own,
+    queries::{holds_lock, is_writable, who_holds},
 };
 #[cfg(feature = "blocking")]
 use crate::statement::holder::ServerIncarnation;
@@ -33,9 +33,9 @@ pub(crate) struct Hold {
     pub(super) session: ConnectionId,
     /// How many of the names are held: a prefix.
     pub(super) held: usize,
-    /// The next name may be held, too: the request had no clear answer, or none yet.
+    /// The next name may be held, too: the request had no clear response, or none yet.
     pub(super) in_doubt: bool,
-    /// The session did not hold this name right before it was asked for: the server said so.
+    /// The session did not hold this name right before it was requested: the server said so.
     pub(super) was_not_held: bool,
     /// Slots of which some are to be held, until they are: any of them may be in doubt.
     pub(super) slots: Option<Arc<Slots>>,
@@ -146,7 +146,7 @@ impl Hold {
     }
 
     fn is_confirmed_by(&self, found: Holding) -> bool {
-        found.asker == self.session && found.is_asker() && found.in_transaction != Some(true)
+        found.own_session == self.session && found.is_own_session() && found.in_transaction != Some(true)
     }
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.

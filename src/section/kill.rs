@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diesel::result::{DatabaseErrorKind, Error, QueryResult};
 
-use super::ask::who_holds;
+use super::queries::who_holds;
 use crate::{
     driver::{
         Driver,

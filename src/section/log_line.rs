@@ -64,7 +64,7 @@ fn cause(error: &NamedLockError) -> String {
 #[cfg(feature = "async")]
 pub(crate) fn dropped(hold: &Hold) {
     let (names, connection) = (hold.names(), hold.session().get());
-    // Not known before the first answer.
+    // Not known before the first response.
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
     warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");
 }

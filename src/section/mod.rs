@@ -10,13 +10,13 @@
 //! [`Hold`] knows what is left to be released.
 
 pub(crate) mod acquire;
-pub(crate) mod ask;
 pub(crate) mod clean;
 pub(crate) mod hold;
 pub(crate) mod idle_limit;
 pub(crate) mod kill;
 pub(crate) mod log_line;
 pub(crate) mod outcome;
+pub(crate) mod queries;
 mod reentry;
 mod release;
 mod several;

@@ -8,11 +8,11 @@ use diesel::{
 use log::warn;
 
 use super::{
-    ask::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
     hold::Hold,
     idle_limit::restore_timeouts,
     kill::{kill_holder, kill_own},
     log_line::TARGET,
+    queries::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
 };
 use crate::{
     driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
@@ -22,7 +22,7 @@ use crate::{
     statement::{
         Statement,
         backend::Mariadb,
-        release::{Answer, ReleaseLock},
+        release::{ReleaseLock, Response},
     },
 };
 
@@ -126,11 +126,11 @@ impl Hold {
         if self.killed {
             return Err(self.lost(index, None));
         }
-        let (answer, interruption) = self.send_release::<D, C>(conn, index, self.session, was_released).await;
-        match answer {
-            Ok(Answer::Released) => Ok(()),
-            Ok(Answer::NotHeld) => Err(self.lost(index, interruption)),
-            Ok(Answer::OtherSession) => self.release_elsewhere::<D, C>(conn, index).await,
+        let (response, interruption) = self.send_release::<D, C>(conn, index, self.session, was_released).await;
+        match response {
+            Ok(Response::Released) => Ok(()),
+            Ok(Response::NotHeld) => Err(self.lost(index, interruption)),
+            Ok(Response::OtherSession) => self.release_elsewhere::<D, C>(conn, index).await,
             unclear => {
                 self.kill::<D, C>(conn).await;
                 Err(self.lost(index, unclear.err()))
@@ -144,20 +144,20 @@ impl Hold {
         &self,
         conn: &mut C,
         index: usize,
-        asker: ConnectionId,
+        own_session: ConnectionId,
         mut was_released: bool,
-    ) -> (QueryResult<Answer>, Option<Error>) {
-        let release = ReleaseLock { name: self.name(index), session: asker.get(), seen_as: self.session };
-        let (mut answer, interruption) = ask_to_release::<D, C, _>(conn, &release).await;
-        while let Ok(Answer::HeldAgain) = answer {
+    ) -> (QueryResult<Response>, Option<Error>) {
+        let release = ReleaseLock { name: self.name(index), session: own_session.get(), seen_as: self.session };
+        let (mut response, interruption) = release_with_retry::<D, C, _>(conn, &release).await;
+        while let Ok(Response::HeldAgain) = response {
             was_released = true;
-            answer = query_with_retry::<D, C, _>(conn, &release).await;
+            response = query_with_retry::<D, C, _>(conn, &release).await;
         }
-        match answer {
+        match response {
             // The release that was interrupted may have been the last.
-            Ok(Answer::NotHeld) if was_released => (Ok(Answer::Released), interruption),
+            Ok(Response::NotHeld) if was_released => (Ok(Response::Released), interruption),
             Err(error) => (Err(interruption.unwrap_or(error)), None),
-            answer => (answer, interruption),
+            response => (response, interruption),
         }
     }
 
@@ -170,14 +170,14 @@ impl Hold {
         };
         let released = match found {
             Ok(found) => {
-                self.is_called(found.asker);
-                self.send_release::<D, C>(conn, index, found.asker, false).await.0
+                self.is_called(found.own_session);
+                self.send_release::<D, C>(conn, index, found.own_session, false).await.0
             }
             Err(source) => Err(source),
         };
         match released {
-            Ok(Answer::Released) => Ok(()),
-            Ok(Answer::NotHeld) => Err(self.lost(index, None)),
+            Ok(Response::Released) => Ok(()),
+            Ok(Response::NotHeld) => Err(self.lost(index, None)),
             unclear => {
                 self.kill::<D, C>(conn).await;
                 Err(self.lost(index, unclear.err()))
@@ -191,13 +191,13 @@ impl Hold {
             Ok(found) => found,
             Err(source) => return Err(self.lost(index, Some(source))),
         };
-        let is_this_session =
-            found.asker == self.session || who_am_i::<D, C>(conn).await.is_ok_and(|session| session == self.session);
+        let is_this_session = found.own_session == self.session
+            || who_am_i::<D, C>(conn).await.is_ok_and(|session| session == self.session);
         if is_this_session {
-            self.is_called(found.asker);
+            self.is_called(found.own_session);
         }
         match found.holder == Some(self.session) {
-            _ if !is_this_session => Err(self.swapped(index, found.asker, Ok(false))),
+            _ if !is_this_session => Err(self.swapped(index, found.own_session, Ok(false))),
             true => Ok(()),
             false => Err(self.lost(index, None)),
         }
@@ -205,9 +205,9 @@ impl Hold {
 
     /// Returns `None` if the connection is still the one that acquired the locks. Otherwise, returns its session.
     async fn other_session<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Option<ConnectionId>> {
-        let asker = who_holds::<D, C>(conn, self.names.first()).await?.asker;
-        let is_this = asker == self.session || who_am_i::<D, C>(conn).await? == self.session;
-        Ok((!is_this).then_some(asker))
+        let own_session = who_holds::<D, C>(conn, self.names.first()).await?.own_session;
+        let is_this = own_session == self.session || who_am_i::<D, C>(conn).await? == self.session;
+        Ok((!is_this).then_some(own_session))
     }
 
     /// Kills the session that the closure has swapped out, if it still holds the lock, and not for an outer section.
@@ -250,10 +250,10 @@ impl Hold {
 }
 
 /// The second value is the error of the first attempt, if there was another attempt.
-pub(super) async fn ask_to_release<D: Driver<C>, C, S: Statement>(
+pub(super) async fn release_with_retry<D: Driver<C>, C, S: Statement>(
     conn: &mut C,
     release: &S,
-) -> (QueryResult<S::Answer>, Option<Error>)
+) -> (QueryResult<S::Response>, Option<Error>)
 where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,
@@ -261,7 +261,7 @@ where
     match D::query(conn, release).await {
         Err(error) if OutOfSync::is(&error) => (Err(error), None),
         Err(error) => (query_with_retry::<D, C, _>(conn, release).await, Some(error)),
-        answer => (answer, None),
+        response => (response, None),
     }
 }
 

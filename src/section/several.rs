@@ -3,16 +3,16 @@
 use std::iter;
 
 use super::{
-    ask::holds_lock,
     hold::Hold,
-    release::ask_to_release,
+    queries::holds_lock,
+    release::release_with_retry,
     waiting::{MYSQL_TIME_LIMIT, explain},
 };
 use crate::{
     driver::Driver,
     error::NamedLockError,
     statement::{
-        acquire::Answer,
+        acquire::Response,
         release,
         several::{GetLocks, MAX_BATCH, ReleaseLocks},
     },
@@ -30,11 +30,11 @@ impl Hold {
         deadline: Deadline,
     ) -> Result<usize, NamedLockError> {
         self.in_doubt = true;
-        let question = GetLocks { names: &self.names.as_slice()[self.held..][..count] };
-        match D::query_diagnosed(conn, &question).await {
-            Ok((_, Answer::Busy)) => Ok(0),
-            Ok((acquired, answer)) => {
-                self.check_answer::<D, C>(conn, answer, deadline).await?;
+        let query = GetLocks { names: &self.names.as_slice()[self.held..][..count] };
+        match D::query_diagnosed(conn, &query).await {
+            Ok((_, Response::Busy)) => Ok(0),
+            Ok((acquired, response)) => {
+                self.check_response::<D, C>(conn, response, deadline).await?;
                 Ok(acquired)
             }
             Err(failed) => {
@@ -56,9 +56,9 @@ impl Hold {
     pub(super) async fn release_several<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         let first = self.held.saturating_sub(MAX_BATCH);
         let release = ReleaseLocks { names: &self.names.as_slice()[first..self.held], session: self.session.get() };
-        let (answers, mut interruption) = ask_to_release::<D, C, _>(conn, &release).await;
-        let answers = match answers {
-            Ok(answers) => answers,
+        let (responses, mut interruption) = release_with_retry::<D, C, _>(conn, &release).await;
+        let responses = match responses {
+            Ok(responses) => responses,
             Err(error) => {
                 let lost = self.lost(self.held - 1, Some(interruption.unwrap_or(error)));
                 self.kill::<D, C>(conn).await;
@@ -66,13 +66,13 @@ impl Hold {
             }
         };
         let mut released = Ok(());
-        for (index, answer) in iter::zip((first..self.held).rev(), answers) {
-            let this = match answer {
-                release::Answer::Released => Ok(()),
-                release::Answer::NotHeld => Err(self.lost(index, interruption.take())),
+        for (index, response) in iter::zip((first..self.held).rev(), responses) {
+            let this = match response {
+                release::Response::Released => Ok(()),
+                release::Response::NotHeld => Err(self.lost(index, interruption.take())),
                 // Held more than once, or under a pseudo id.
-                release::Answer::HeldAgain => self.release_held::<D, C>(conn, index, true).await,
-                release::Answer::OtherSession => self.release_held::<D, C>(conn, index, false).await,
+                release::Response::HeldAgain => self.release_held::<D, C>(conn, index, true).await,
+                release::Response::OtherSession => self.release_held::<D, C>(conn, index, false).await,
             };
             self.held = index;
             released = released.and(this);

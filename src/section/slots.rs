@@ -7,9 +7,9 @@ use log::warn;
 
 use super::{
     acquire::Request,
-    ask::who_am_i,
     hold::Hold,
     log_line::TARGET,
+    queries::who_am_i,
     waiting::{explain, timed_out},
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     session::ConnectionId,
     statement::{
         acquire,
-        slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
+        slots::{CountHeld, Enter, Entered, FirstHeld, IsAnyFree, Response, TakeSlot},
     },
     time::Deadline,
 };
@@ -45,22 +45,22 @@ impl Hold {
         request: &Request,
     ) -> Result<(), NamedLockError> {
         let pause = match self.enter::<D, C>(conn, slots, wanted, request.deadline).await? {
-            Answer::Slot(_) => Duration::ZERO,
-            Answer::Full => FIRST_PAUSE,
-            Answer::Busy => {
+            Response::Slot(_) => Duration::ZERO,
+            Response::Full => FIRST_PAUSE,
+            Response::Busy => {
                 self.get_lock::<D, C>(conn, request.deadline, request.first_wait).await?;
                 self.held = 1;
                 Duration::ZERO
             }
-            Answer::HeldBefore if request.reentrant && wanted == 1 => {
+            Response::HeldBefore if request.reentrant && wanted == 1 => {
                 let is_borrowed = self.borrow_slot::<D, C>(conn, slots).await?;
                 return if is_borrowed { Ok(()) } else { Err(already_held(slots, self.session)) };
             }
-            Answer::HeldBefore => return Err(already_held(slots, self.session)),
-            Answer::UnderPseudoId => {
+            Response::HeldBefore => return Err(already_held(slots, self.session)),
+            Response::UnderPseudoId => {
                 return Err(self.refuse_pseudo_id::<D, C>(conn, slots.turnstile().clone(), request.deadline).await);
             }
-            Answer::SlotOnly(_) | Answer::Unclear => return Err(interrupted(slots.turnstile(), request.deadline)),
+            Response::SlotOnly(_) | Response::Unclear => return Err(interrupted(slots.turnstile(), request.deadline)),
         };
         self.take_slots::<D, C>(conn, slots, wanted, request.deadline, pause).await?;
         (self.in_doubt, self.was_not_held) = (false, false);
@@ -74,16 +74,16 @@ impl Hold {
         slots: &Arc<Slots>,
         wanted: usize,
         deadline: Deadline,
-    ) -> Result<Answer, NamedLockError> {
+    ) -> Result<Response, NamedLockError> {
         self.names = Names::One(slots.turnstile().clone());
         self.slots = Some(slots.clone());
         let is_last = wanted == 1;
         let mut pauses = (1..=LONGEST_PASSAGE).map(Duration::from_millis);
-        let Entered { answer, session, beyond } = loop {
+        let Entered { response, session, beyond } = loop {
             self.in_doubt = true;
             let entered = ask_to_enter::<D, C>(conn, slots, is_last).await;
             let entered = entered.map_err(|failed| explain(slots.turnstile(), deadline, failed))?;
-            if entered.answer != Answer::Busy {
+            if entered.response != Response::Busy {
                 break entered;
             }
             // What the session will hold of this family, it acquires here.
@@ -100,18 +100,18 @@ impl Hold {
             warn_of_more(slots, other);
         }
         self.session = session;
-        match answer {
-            Answer::Slot(slot) => {
+        match response {
+            Response::Slot(slot) => {
                 self.held = usize::from(!is_last);
                 self.append(slots.slots()[slot].clone());
                 self.hold_next(slots, is_last);
             }
-            Answer::Full => self.held = 1,
-            Answer::Busy | Answer::HeldBefore => {}
-            Answer::UnderPseudoId | Answer::SlotOnly(_) | Answer::Unclear => return Ok(answer),
+            Response::Full => self.held = 1,
+            Response::Busy | Response::HeldBefore => {}
+            Response::UnderPseudoId | Response::SlotOnly(_) | Response::Unclear => return Ok(response),
         }
         self.in_doubt = false;
-        Ok(answer)
+        Ok(response)
     }
 
     /// In the turn, until this many slots are held.
@@ -137,21 +137,21 @@ impl Hold {
             }
             (self.in_doubt, self.was_not_held) = (true, true);
             let pause_now = deadline.at_most(pause).as_secs_f64();
-            let question = TakeSlot { slots, others: &others, pause: pause_now, is_last };
-            let (answer, session) =
-                D::query_diagnosed(conn, &question).await.map_err(|failed| explain(awaited, deadline, failed))?;
-            match answer {
-                Answer::Slot(slot) => {
+            let query = TakeSlot { slots, others: &others, pause: pause_now, is_last };
+            let (response, session) =
+                D::query_diagnosed(conn, &query).await.map_err(|failed| explain(awaited, deadline, failed))?;
+            match response {
+                Response::Slot(slot) => {
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
                     self.hold_next(slots, is_last);
                     pause = Duration::ZERO;
                 }
-                Answer::SlotOnly(slot) => {
+                Response::SlotOnly(slot) => {
                     // A proxy has released the turnstile in vain in another session, which may hold the slot.
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
                     return Err(interrupted(awaited, deadline));
                 }
-                Answer::Full => pause = (pause * 3 / 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
+                Response::Full => pause = (pause * 3 / 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
                 _ => return Err(interrupted(awaited, deadline)),
             }
             self.in_doubt = false;
@@ -173,7 +173,7 @@ impl Hold {
         deadline: Deadline,
     ) -> Result<(), NamedLockError> {
         self.append(slot.clone());
-        self.check_answer::<D, C>(conn, acquire::Answer::Granted(session), deadline).await
+        self.check_response::<D, C>(conn, acquire::Response::Granted(session), deadline).await
     }
 
     /// Makes this the next name after those that are held.
@@ -227,7 +227,7 @@ impl Hold {
             self.borrowed.push(0);
             self.held = 1;
         }
-        // Of this name only, and others are asked for together with it.
+        // Of this name only, and others are requested together with it.
         self.was_not_held = false;
         Ok(is_outer)
     }
@@ -257,7 +257,7 @@ impl Hold {
         query_with_retry::<D, C, _>(conn, &FirstHeld { names, session: session.get() }).await
     }
 
-    /// After a statement with no clear answer, any of the locks may be held.
+    /// After a statement with no clear response, any of the locks may be held.
     ///
     /// Those that the session did not hold before are released. Otherwise, they may belong to an outer section, as a single lock may
     /// (see [`settle`](Self::settle)).

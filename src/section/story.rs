@@ -25,14 +25,14 @@ impl Story<'_> {
         self.said.iter().rev().find(|said| matches!(said, Said::Release(name, _) if name == self.name))
     }
 
-    /// The answer, if the lock was asked for.
-    pub(super) fn asked_for(&self, said: &Said) -> Option<Option<acquire::Answer>> {
+    /// The response, if the lock was requested.
+    pub(super) fn asked_for(&self, said: &Said) -> Option<Option<acquire::Response>> {
         match said {
-            Said::GetLock(name, answer) if name == self.name => Some(*answer),
-            Said::GetLocks(names, answer) => {
+            Said::GetLock(name, response) if name == self.name => Some(*response),
+            Said::GetLocks(names, response) => {
                 let index = names.iter().position(|name| name == self.name)?;
-                // Those beyond the number were not asked for.
-                Some(answer.map(|(count, answer)| if index < count { answer } else { acquire::Answer::Busy }))
+                // Those beyond the number were not requested.
+                Some(response.map(|(count, response)| if index < count { response } else { acquire::Response::Busy }))
             }
             _ => None,
         }
@@ -40,18 +40,18 @@ impl Story<'_> {
 
     /// The session to which any lock was granted.
     fn granted_to(said: &Said) -> Option<ConnectionId> {
-        use acquire::Answer::Granted;
+        use acquire::Response::Granted;
         match said {
             Said::GetLock(_, Some(Granted(session))) | Said::GetLocks(_, Some((_, Granted(session)))) => Some(*session),
             _ => None,
         }
     }
 
-    /// Of locks that were asked for together, without a clear answer, or in another session than those before: the first one. If that
+    /// Of locks that were requested together, without a clear response, or in another session than those before: the first one. If that
     /// is not held, none is.
     fn first_of(&self, at: usize) -> &str {
-        let Said::GetLocks(names, answer) = &self.said[at] else { return self.name };
-        let is_unclear = matches!(answer, None | Some((_, acquire::Answer::Unclear)));
+        let Said::GetLocks(names, response) = &self.said[at] else { return self.name };
+        let is_unclear = matches!(response, None | Some((_, acquire::Response::Unclear)));
         let session = Self::granted_to(&self.said[at]);
         let is_another = self.said[..at].iter().filter_map(Self::granted_to).any(|before| Some(before) != session);
         if is_unclear || is_another { &names[0] } else { self.name }
@@ -60,17 +60,17 @@ impl Story<'_> {
     /// After the last statement that may have got the lock, the server has said that the session does not hold it to which it
     /// was granted, or else this one.
     pub(super) fn is_known_to_be_free(&self) -> bool {
-        use acquire::Answer::{Busy, Granted, GrantedUnderPseudoId, HeldBefore};
+        use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore};
         let (mut free, mut holder, mut under_pseudo_id, mut granted_to) = (true, None, false, None);
         let mut first = self.name;
         for (at, said) in self.said.iter().enumerate() {
             match (self.asked_for(said), said) {
                 (Some(Some(Busy | HeldBefore(_))), _) => {}
-                (Some(answer), _) => {
+                (Some(response), _) => {
                     free = false;
                     first = self.first_of(at);
-                    granted_to = if let Some(Granted(session)) = answer { Some(session) } else { None };
-                    under_pseudo_id = answer == Some(GrantedUnderPseudoId);
+                    granted_to = if let Some(Granted(session)) = response { Some(session) } else { None };
+                    under_pseudo_id = response == Some(GrantedUnderPseudoId);
                 }
                 (None, Said::WhoAmI(Some(Some(id)))) => {
                     free |=
@@ -80,13 +80,13 @@ impl Story<'_> {
                     holder = found.holder;
                     free |= match granted_to {
                         Some(session) => holder != Some(session),
-                        None => holder.is_none() || holder == Some(OTHER) && found.asker == OWN,
+                        None => holder.is_none() || holder == Some(OTHER) && found.own_session == OWN,
                     };
                 }
                 (None, said) if !self.is_of(said) => {}
                 // The session had held it before.
-                (None, Said::Release(_, Some(release::Answer::HeldAgain))) if under_pseudo_id => free = true,
-                (None, Said::Release(_, Some(release::Answer::Released | release::Answer::NotHeld))) => free = true,
+                (None, Said::Release(_, Some(release::Response::HeldAgain))) if under_pseudo_id => free = true,
+                (None, Said::Release(_, Some(release::Response::Released | release::Response::NotHeld))) => free = true,
                 _ => {}
             }
         }
@@ -94,22 +94,22 @@ impl Story<'_> {
     }
 
     pub(super) fn was_granted(&self) -> bool {
-        self.said.iter().any(|said| matches!(self.asked_for(said), Some(Some(acquire::Answer::Granted(_)))))
+        self.said.iter().any(|said| matches!(self.asked_for(said), Some(Some(acquire::Response::Granted(_)))))
     }
 
     pub(super) fn was_granted_elsewhere(&self) -> bool {
-        let is_elsewhere = |answer| matches!(answer, Some(acquire::Answer::Granted(session)) if session != OWN);
+        let is_elsewhere = |response| matches!(response, Some(acquire::Response::Granted(session)) if session != OWN);
         self.said.iter().filter_map(|said| self.asked_for(said)).any(is_elsewhere)
     }
 
-    /// An outer section's: it was seen to be held by the session that asked, before anything was asked for.
+    /// An outer section's: it was seen to be held by the session that asked, before anything was requested.
     pub(super) fn is_outer(&self) -> bool {
         let first = self.said.iter().find(|said| self.is_of(said));
-        matches!(first, Some(Said::WhoHolds(_, Some(found))) if found.is_asker())
+        matches!(first, Some(Said::WhoHolds(_, Some(found))) if found.is_own_session())
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        use release::Answer::{HeldAgain, NotHeld, Released};
+        use release::Response::{HeldAgain, NotHeld, Released};
         match self.last_release() {
             Some(Said::Release(_, Some(Released))) => true,
             Some(Said::Release(_, Some(NotHeld))) => {
@@ -123,7 +123,7 @@ impl Story<'_> {
                     _ => None,
                 });
                 let first = looks.next();
-                first.is_some_and(|first| looks.next_back().is_some_and(|last| last.holder == Some(first.asker)))
+                first.is_some_and(|first| looks.next_back().is_some_and(|last| last.holder == Some(first.own_session)))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The promise, for every sequence of answers, errors, interruptions of `KILL QUERY`, and panics, up to a depth.
+//! The promise, for every sequence of responses, errors, interruptions of `KILL QUERY`, and panics, up to a depth.
 
 mod slots;
 
@@ -231,11 +231,11 @@ fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
 
         let mut granted = false;
         for said in play.said.iter().filter(|said| story.is_of(said)) {
-            use acquire::Answer::{Granted, GrantedUnderPseudoId};
+            use acquire::Response::{Granted, GrantedUnderPseudoId};
             granted |= match (story.asked_for(said), said) {
-                (Some(answer), _) => matches!(answer, Some(Granted(_) | GrantedUnderPseudoId)),
+                (Some(response), _) => matches!(response, Some(Granted(_) | GrantedUnderPseudoId)),
                 // What is held after that was not held before.
-                (None, Said::WhoHolds(_, Some(found))) => !found.is_asker(),
+                (None, Said::WhoHolds(_, Some(found))) => !found.is_own_session(),
                 _ => false,
             };
             assert!(granted || !matches!(said, Said::Release(..)), "released what was never granted: {}", context());
@@ -244,7 +244,7 @@ fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
     // Timeouts that can't be restored cost the session, after the release.
     assert!(!is_ok || !was_killed(play) || case.idle_limit, "killed, and yet Ok: {}", context());
     let first = play.said.iter().find(|said| matches!(said, Said::WhoHolds(..)));
-    let is_outer = matches!(first, Some(Said::WhoHolds(_, Some(found))) if found.is_asker());
+    let is_outer = matches!(first, Some(Said::WhoHolds(_, Some(found))) if found.is_own_session());
     if case.reentrant && is_outer && case.names.len() == 1 {
         assert!(!play.said.contains(&Said::KillOther), "killed the session of an outer section: {}", context());
     }
@@ -289,7 +289,7 @@ fn run_each(
 }
 
 #[test]
-fn whatever_a_server_answers_no_section_is_ok_without_a_confirmed_release_and_no_lock_leaks() {
+fn whatever_a_server_returns_no_section_is_ok_without_a_confirmed_release_and_no_lock_leaks() {
     // The second statement of a wait by a fraction of a second is a longer way.
     let depth = |case: &Case| match case.timeout {
         Timeout::After(time) if time.subsec_millis() > 0 => 5,
@@ -307,13 +307,13 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
         |play, case, work, ended| {
             assert_promise(play, case, work, ended);
             // Asking before leaves no doubt.
-            let has_no_answer = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
-            let in_doubt = !case.reentrant && play.said.iter().any(has_no_answer);
+            let has_no_response = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
+            let in_doubt = !case.reentrant && play.said.iter().any(has_no_response);
             // A connection that a proxy spreads over two sessions is not healthy.
             let is_spread = case.proxied.is_some() && matches!(ended, Ended::NotRun(NamedLockError::Broken { .. }));
             assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
             if let Ended::Ran(error) = ended {
-                // One that was interrupted may have been the last, so that the next answer is "not held".
+                // A release that was interrupted may have been the last, so that the next response is "not held".
                 let release_was_interrupted = play.said.iter().any(|said| matches!(said, Said::Release(_, None)));
                 let is_told = release_was_interrupted || work.is_some_and(|work| work.is_told_by(error.as_ref()));
                 assert!(is_told, "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
@@ -323,7 +323,7 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
             if was_killed(play) || work == Some(Work::Unlocks) {
                 holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
             }
-            // A proxy's second session can't be told from anybody else's, if the server's answer is missing.
+            // A proxy's second session can't be told from anybody else's, if the server's response is missing.
             let proxied = Story { name: case.proxied.unwrap_or_default(), said: &play.said };
             if play.said.iter().any(|said| proxied.asked_for(said) == Some(None)) {
                 return;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::ask::holds_lock;
+use super::queries::holds_lock;
 use crate::{
     driver::{
         Driver,
@@ -12,32 +12,32 @@ use crate::{
     error::NamedLockError,
     name::LockName,
     statement::{
-        acquire::{Answer, GetLock, GetLockOnMysql, GetLockOrAskOnce, Wait},
+        acquire::{GetLock, GetLockOnMysql, GetLockOrTryOnce, Response, Wait},
         session::NOT_RECORDED,
     },
     time::{Deadline, Timeout},
 };
 
-/// In seconds. An endless async wait queues again after this time, since only an answer shows that its connection is alive.
+/// In seconds. An endless async wait queues again after this time, since only a response shows that its connection is alive.
 const ENDLESS_WAIT_STEP: u32 = 30;
 
 /// Waits in the server's queue.
 ///
 /// # Errors
 ///
-/// Returns why there was no answer. **The lock may be held nevertheless.**
+/// Returns why there was no response. **The lock may be held nevertheless.**
 pub(super) async fn wait_for_lock<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
     wait: Timeout,
-) -> Result<Answer, NamedLockError> {
+) -> Result<Response, NamedLockError> {
     if !waits_in_steps::<D, C>(deadline) {
         return wait_once::<D, C>(conn, name, deadline, wait.into()).await;
     }
     loop {
         match wait_once::<D, C>(conn, name, deadline, Wait::Seconds(ENDLESS_WAIT_STEP)).await {
-            Ok(Answer::Busy) => {}
+            Ok(Response::Busy) => {}
             ended => return ended,
         }
     }
@@ -52,19 +52,19 @@ async fn wait_once<D: Driver<C>, C>(
     name: &LockName,
     deadline: Deadline,
     wait: Wait,
-) -> Result<Answer, NamedLockError> {
-    let answer = match wait {
+) -> Result<Response, NamedLockError> {
+    let response = match wait {
         Wait::Seconds(seconds) => {
-            D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|answer| (answer, true))
+            D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|response| (response, true))
         }
-        // MySQL asks once first, so that a free lock costs it one round trip, too.
+        // MySQLTriesOnce first, so that a free lock costs it one round trip, too.
         Wait::Millis(millis) => {
-            D::query_diagnosed(conn, &GetLockOrAskOnce { name, seconds: f64::from(millis) / 1000.0 }).await
+            D::query_diagnosed(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }).await
         }
     };
-    match answer {
-        Ok((Answer::Busy, false)) => wait_by_hint::<D, C>(conn, name, deadline).await,
-        Ok((answer, _)) => Ok(answer),
+    match response {
+        Ok((Response::Busy, false)) => wait_by_hint::<D, C>(conn, name, deadline).await,
+        Ok((response, _)) => Ok(response),
         Err(failed) if failed.number == Some(MYSQL_TIME_LIMIT) && deadline.waits() => {
             wait_beyond_limit::<D, C>(conn, name, deadline, failed).await
         }
@@ -78,7 +78,7 @@ async fn wait_beyond_limit<D: Driver<C>, C>(
     name: &LockName,
     deadline: Deadline,
     limited: Failed,
-) -> Result<Answer, NamedLockError> {
+) -> Result<Response, NamedLockError> {
     // The grant may have come at that very moment.
     match holds_lock::<D, C>(conn, name).await {
         Ok(false) => wait_by_hint::<D, C>(conn, name, deadline).await,
@@ -91,17 +91,17 @@ async fn wait_by_hint<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
-) -> Result<Answer, NamedLockError> {
+) -> Result<Response, NamedLockError> {
     let millis = match deadline.remaining() {
         Timeout::After(time) => u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
         Timeout::Never => u32::MAX,
     };
     if millis == 0 {
-        return Ok(Answer::Busy);
+        return Ok(Response::Busy);
     }
     let seconds = if waits_in_steps::<D, C>(deadline) { ENDLESS_WAIT_STEP } else { millis / 1000 + 1 };
     D::query_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
-        // This statement's own limit. No answer: the lock is in doubt. The longest limit is no timeout, but 49 days.
+        // This statement's own limit. No response: the lock is in doubt. The longest limit is no timeout, but 49 days.
         Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
         Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
             timed_out(name.clone(), deadline)
@@ -112,7 +112,7 @@ async fn wait_by_hint<D: Driver<C>, C>(
 
 pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
 
-/// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be asked for.
+/// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be queried.
 pub(super) fn explain(name: &LockName, deadline: Deadline, Failed { number, error: source }: Failed) -> NamedLockError {
     let name = name.clone();
     match number {

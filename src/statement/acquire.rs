@@ -13,9 +13,9 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
 use crate::{name::LockName, session::ConnectionId, time::Timeout};
 
-/// The server's answer.
+/// The server's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// This session holds the lock now, and did not before.
     Granted(ConnectionId),
     /// The same, unless the session held it before: its `pseudo_thread_id` is set, so `CONNECTION_ID()` is not its id.
@@ -24,17 +24,17 @@ pub(crate) enum Answer {
     HeldBefore(ConnectionId),
     /// Another session holds it.
     Busy,
-    /// NULL, as MariaDB answers to `KILL QUERY` and to a statement time limit. **The lock may be held.**
+    /// NULL, which MariaDB returns after `KILL QUERY` and to a statement time limit. **The lock may be held.**
     Unclear,
 }
 
-fn read(answer: Option<i32>, session: Option<u64>) -> Answer {
-    match (answer, session) {
-        (Some(0), _) => Answer::Busy,
-        (Some(1), Some(session)) => Answer::Granted(ConnectionId::from_column(session)),
-        (Some(1), None) => Answer::GrantedUnderPseudoId,
-        (Some(2), Some(session)) => Answer::HeldBefore(ConnectionId::from_column(session)),
-        _ => Answer::Unclear,
+fn read(response: Option<i32>, session: Option<u64>) -> Response {
+    match (response, session) {
+        (Some(0), _) => Response::Busy,
+        (Some(1), Some(session)) => Response::Granted(ConnectionId::from_column(session)),
+        (Some(1), None) => Response::GrantedUnderPseudoId,
+        (Some(2), Some(session)) => Response::HeldBefore(ConnectionId::from_column(session)),
+        _ => Response::Unclear,
     }
 }
 
@@ -46,8 +46,8 @@ pub(crate) struct GetLock<'a> {
 }
 
 /// Waits for parts of a second, which MySQL rounds. MariaDB, and it alone, reads `/*M! … */` (MariaDB manual, "Comment
-/// Syntax") and waits; MySQL multiplies the timeout by zero. The second answer is whether the server has waited.
-pub(crate) struct GetLockOrAskOnce<'a> {
+/// Syntax") and waits; MySQL multiplies the timeout by zero. The second result is whether the server has waited.
+pub(crate) struct GetLockOrTryOnce<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) seconds: f64,
 }
@@ -68,7 +68,7 @@ fn push_get_lock<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: 
     push_name(out, name)
 }
 
-/// The session's id, or NULL if this is not what others see it by. Right after the answer, whose lock it looks at.
+/// The session's id, or NULL if this is not what others see it by. Right after the response, whose lock it looks at.
 pub(super) fn push_session<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     name: &'b LockName,
@@ -89,7 +89,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLock<'_> {
     }
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOrAskOnce<'_> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for GetLockOrTryOnce<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_get_lock(&mut out, self.name)?;
         out.push_sql(", (0 /*M! + 1 */) * ");
@@ -114,7 +114,7 @@ impl Query for GetLock<'_> {
     type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>);
 }
 
-impl Query for GetLockOrAskOnce<'_> {
+impl Query for GetLockOrTryOnce<'_> {
     type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>, Integer);
 }
 
@@ -122,38 +122,38 @@ impl Query for GetLockOnMysql<'_> {
     type SqlType = (Nullable<Integer>, Nullable<Unsigned<BigInt>>);
 }
 
-cached!(GetLock<'_> => GetLock<'static>, GetLockOrAskOnce<'_> => GetLockOrAskOnce<'static>);
+cached!(GetLock<'_> => GetLock<'static>, GetLockOrTryOnce<'_> => GetLockOrTryOnce<'static>);
 not_cached!(GetLockOnMysql<'_>);
 
 impl Statement for GetLock<'_> {
     type Row = (Option<i32>, Option<u64>);
-    type Answer = Answer;
+    type Response = Response;
 
     fn wait(&self) -> Duration {
         Duration::from_secs(self.seconds.into())
     }
 
-    fn read(&self, (answer, session): Self::Row) -> Answer {
-        read(answer, session)
+    fn read(&self, (response, session): Self::Row) -> Response {
+        read(response, session)
     }
 }
 
-impl Statement for GetLockOrAskOnce<'_> {
+impl Statement for GetLockOrTryOnce<'_> {
     type Row = (Option<i32>, Option<u64>, i32);
-    type Answer = (Answer, bool);
+    type Response = (Response, bool);
 
     fn wait(&self) -> Duration {
         Duration::from_secs_f64(self.seconds)
     }
 
-    fn read(&self, (answer, session, has_waited): Self::Row) -> (Answer, bool) {
-        (read(answer, session), has_waited != 0)
+    fn read(&self, (response, session, has_waited): Self::Row) -> (Response, bool) {
+        (read(response, session), has_waited != 0)
     }
 }
 
 impl Statement for GetLockOnMysql<'_> {
     type Row = (Option<i32>, Option<u64>);
-    type Answer = Answer;
+    type Response = Response;
 
     fn wait(&self) -> Duration {
         Duration::from_secs(self.seconds.into()).min(Duration::from_millis(self.millis.into()))
@@ -167,8 +167,8 @@ impl Statement for GetLockOnMysql<'_> {
         Some(self.millis)
     }
 
-    fn read(&self, (answer, session): Self::Row) -> Answer {
-        read(answer, session)
+    fn read(&self, (response, session): Self::Row) -> Response {
+        read(response, session)
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_asks_once() {
+    fn zero_tries_once() {
         assert_eq!(for_server(Duration::ZERO), Seconds(0));
     }
 

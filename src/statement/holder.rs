@@ -19,9 +19,9 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Holding {
     /// The value of `CONNECTION_ID()`.
-    pub(crate) asker: ConnectionId,
+    pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
-    /// Whether the asker is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
+    /// Whether the own_session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
     pub(crate) in_transaction: Option<bool>,
 }
 
@@ -30,8 +30,8 @@ impl Holding {
         self.holder.is_none()
     }
 
-    pub(crate) fn is_asker(self) -> bool {
-        self.holder == Some(self.asker)
+    pub(crate) fn is_own_session(self) -> bool {
+        self.holder == Some(self.own_session)
     }
 }
 
@@ -56,11 +56,11 @@ cached!(WhoHolds<'_> => WhoHolds<'static>);
 
 impl Statement for WhoHolds<'_> {
     type Row = (u64, Option<u64>, i32);
-    type Answer = Holding;
+    type Response = Holding;
 
-    fn read(&self, (asker, holder, state): Self::Row) -> Holding {
-        let (asker, holder) = (ConnectionId::from_column(asker), holder.map(ConnectionId::from_column));
-        Holding { asker, holder, in_transaction: (state != 0).then_some(state == 2) }
+    fn read(&self, (own_session, holder, state): Self::Row) -> Holding {
+        let (own_session, holder) = (ConnectionId::from_column(own_session), holder.map(ConnectionId::from_column));
+        Holding { own_session, holder, in_transaction: (state != 0).then_some(state == 2) }
     }
 }
 
@@ -120,9 +120,9 @@ cached!(HeldOn<'_> => HeldOn<'static>);
 
 impl Statement for HeldOn<'_> {
     type Row = (<WhoHolds<'static> as Statement>::Row, ServerIncarnationRow);
-    type Answer = (Holding, ServerIncarnation);
+    type Response = (Holding, ServerIncarnation);
 
-    fn read(&self, (holding, server): Self::Row) -> Self::Answer {
+    fn read(&self, (holding, server): Self::Row) -> Self::Response {
         (self.0.read(holding), ServerIncarnation::read(server))
     }
 }
@@ -159,7 +159,7 @@ cached!(WhoAmI => WhoAmI);
 
 impl Statement for WhoAmI {
     type Row = (Option<i32>, Option<u64>, Option<i32>);
-    type Answer = Option<ConnectionId>;
+    type Response = Option<ConnectionId>;
 
     fn read(&self, (_, session, released): Self::Row) -> Option<ConnectionId> {
         session.filter(|_| released == Some(1)).map(ConnectionId::from_column)
@@ -205,7 +205,7 @@ pub(crate) struct DescribeSession {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ProcessList {
-    /// Of both servers. MySQL answers with an error for as long as any session runs a statement with a character above U+FFFF.
+    /// Of both servers. MySQL responds with an error for as long as any session runs a statement with a character above U+FFFF.
     InformationSchema,
     /// Of MySQL only, and empty if its Performance Schema is off.
     PerformanceSchema,
@@ -238,7 +238,7 @@ not_cached!(DescribeSession);
 
 impl Statement for DescribeSession {
     type Row = (Option<String>, Option<String>, Option<String>, Option<String>, Option<i64>);
-    type Answer = SessionInfo;
+    type Response = SessionInfo;
 
     fn read(&self, (user, host, db, info, time): Self::Row) -> SessionInfo {
         Process { user, host, db, info, time }.into_holder(self.id.into())

@@ -1,4 +1,4 @@
-//! SQL as data: each statement, its parameters, and the meaning of its answer.
+//! SQL as data: each statement, its parameters, and the meaning of its response.
 //!
 //! These are the statements of sections. A feature's own are in its module `sql`. A driver sends them.
 
@@ -26,18 +26,18 @@ pub(crate) use self::bytes::push_bytes;
 use crate::driver::script::Scripted;
 use crate::name::LockName;
 
-/// Only tests construct answers.
+/// Only tests construct responses.
 #[cfg(not(test))]
 pub(crate) trait Scripted {}
 
 #[cfg(not(test))]
 impl<T> Scripted for T {}
 
-/// A query with one row for an answer: its columns, what follows them, and what the row means. A driver sends it inside a
+/// A query whose result is one row: its columns, what follows them, and what the row means. A driver sends it inside a
 /// [`Select`].
 pub(crate) trait Statement: Query + Sql + Scripted {
     type Row: FromRow<Self::SqlType>;
-    type Answer: 'static;
+    type Response: 'static;
 
     /// How long the statement waits for a lock, at most.
     fn wait(&self) -> Duration {
@@ -54,7 +54,7 @@ pub(crate) trait Statement: Query + Sql + Scripted {
         None
     }
 
-    fn read(&self, row: Self::Row) -> Self::Answer;
+    fn read(&self, row: Self::Row) -> Self::Response;
 }
 
 pub(crate) fn push_name<'b, DB: NamedLockBackend>(

@@ -9,9 +9,9 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, cached, push_name};
 use crate::{name::LockName, session::ConnectionId};
 
-/// The server's answer.
+/// The server's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// The session held the lock, and no longer holds it.
     Released,
     /// The session held the lock more than once, and still holds it: the closure has called `GET_LOCK` by hand.
@@ -51,14 +51,14 @@ cached!(ReleaseLock<'_> => ReleaseLock<'static>);
 
 impl Statement for ReleaseLock<'_> {
     type Row = (Option<i32>, Option<u64>);
-    type Answer = Answer;
+    type Response = Response;
 
-    fn read(&self, (answer, holder): Self::Row) -> Answer {
-        match answer {
-            Some(2) => Answer::OtherSession,
-            Some(1) if holder.map(ConnectionId::from_column) == Some(self.seen_as) => Answer::HeldAgain,
-            Some(1) => Answer::Released,
-            _ => Answer::NotHeld,
+    fn read(&self, (response, holder): Self::Row) -> Response {
+        match response {
+            Some(2) => Response::OtherSession,
+            Some(1) if holder.map(ConnectionId::from_column) == Some(self.seen_as) => Response::HeldAgain,
+            Some(1) => Response::Released,
+            _ => Response::NotHeld,
         }
     }
 }

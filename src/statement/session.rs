@@ -26,7 +26,7 @@ cached!(Ping => Ping);
 
 impl Statement for Ping {
     type Row = (i32,);
-    type Answer = ();
+    type Response = ();
 
     fn read(&self, _: Self::Row) {}
 }
@@ -54,7 +54,7 @@ cached!(IsReadOnly => IsReadOnly);
 
 impl Statement for IsReadOnly {
     type Row = i64;
-    type Answer = bool;
+    type Response = bool;
 
     fn read(&self, is_read_only: i64) -> bool {
         is_read_only != 0
@@ -114,7 +114,7 @@ pub(crate) struct Timeouts {
     pub(crate) session: u64,
     /// Between two statements.
     pub(crate) wait: u64,
-    /// In the middle of a statement, or of an answer.
+    /// In the middle of a statement, or of a response.
     pub(crate) read: u64,
     pub(crate) write: u64,
 }
@@ -168,7 +168,7 @@ cached!(ReadTimeouts => ReadTimeouts, SetTimeouts => SetTimeouts);
 
 impl Statement for ReadTimeouts {
     type Row = (u64, u64, u64, u64);
-    type Answer = Timeouts;
+    type Response = Timeouts;
 
     fn read(&self, (session, wait, read, write): Self::Row) -> Timeouts {
         Timeouts { session: ConnectionId::from_column(session).get(), wait, read, write }
@@ -220,7 +220,7 @@ cached!(ReleaseAllLocks => ReleaseAllLocks, FailInTransaction => FailInTransacti
 
 impl Statement for ReleaseAllLocks {
     type Row = (u64, u64, i64);
-    type Answer = Leftovers;
+    type Response = Leftovers;
 
     fn read(&self, (session, locks, state): Self::Row) -> Leftovers {
         let in_transaction = (state != 0).then_some(state == 2);
@@ -264,7 +264,7 @@ cached!(ErrorNumber => ErrorNumber);
 
 impl Statement for ErrorNumber {
     type Row = (Option<i32>,);
-    type Answer = Option<i32>;
+    type Response = Option<i32>;
 
     fn read(&self, (number,): Self::Row) -> Option<i32> {
         number

@@ -19,7 +19,7 @@ pub(crate) const MAX_BATCH: usize = 10;
 
 /// Acquires the locks in their order, up to the first that is not free. Never waits.
 ///
-/// A lock that is not free is not asked for: one that this session holds is not counted up. `ELT` keeps the NULL of a `GET_LOCK`.
+/// A lock that is not free is not requested: one that this session holds is not counted up. `ELT` keeps the NULL of a `GET_LOCK`.
 /// `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in any order. `CASE f(?) WHEN …` is
 /// no alternative, because MySQL 5.7 binds that parameter last.
 ///
@@ -64,11 +64,11 @@ cached!(GetLocks<'_> => GetLocks<'static>);
 
 impl Statement for GetLocks<'_> {
     type Row = (Option<i64>, Option<u64>);
-    /// How many of the locks the answer is about, from the first on. `Busy` is none: the first one is not free.
-    type Answer = (usize, acquire::Answer);
+    /// How many of the locks the response is about, from the first on. `Busy` is none: the first one is not free.
+    type Response = (usize, acquire::Response);
 
-    fn read(&self, (count, session): Self::Row) -> Self::Answer {
-        use acquire::Answer::{Busy, Granted, GrantedUnderPseudoId, Unclear};
+    fn read(&self, (count, session): Self::Row) -> Self::Response {
+        use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, Unclear};
         match (count.and_then(|count| usize::try_from(count).ok()), session) {
             (Some(0), _) => (0, Busy),
             (Some(count), Some(session)) if count <= self.names.len() => {
@@ -82,7 +82,7 @@ impl Statement for GetLocks<'_> {
 
 /// Releases locks, each once, the last one first, and only in the session that acquired them.
 ///
-/// The first answer has a bit for each that was held, the second for each that is held still.
+/// The first result has a bit for each that was held, the second for each that is held still.
 pub(crate) struct ReleaseLocks<'a> {
     pub(crate) names: &'a [LockName],
     pub(crate) session: u64,
@@ -132,16 +132,16 @@ impl QueryId for ReleaseLocks<'_> {
 impl Statement for ReleaseLocks<'_> {
     type Row = (Option<i64>, i64);
     /// That for each of the locks, the last one first.
-    type Answer = Vec<release::Answer>;
+    type Response = Vec<release::Response>;
 
-    fn read(&self, (released, held): Self::Row) -> Self::Answer {
+    fn read(&self, (released, held): Self::Row) -> Self::Response {
         let bit_of = |bits: i64, index: usize| bits >> index & 1 == 1;
-        let answer = |index| match released {
-            Some(OTHER_SESSION) => release::Answer::OtherSession,
-            _ if bit_of(held, index) => release::Answer::HeldAgain,
-            Some(released) if bit_of(released, index) => release::Answer::Released,
-            _ => release::Answer::NotHeld,
+        let response = |index| match released {
+            Some(OTHER_SESSION) => release::Response::OtherSession,
+            _ if bit_of(held, index) => release::Response::HeldAgain,
+            Some(released) if bit_of(released, index) => release::Response::Released,
+            _ => release::Response::NotHeld,
         };
-        (0..self.names.len()).map(answer).collect()
+        (0..self.names.len()).map(response).collect()
     }
 }

@@ -15,9 +15,9 @@ use crate::{
     session::ConnectionId,
 };
 
-/// The server's answer.
+/// The server's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// The session holds this slot now, and did not before. 0 is the first slot. If it is the last one, the turnstile was released.
     Slot(usize),
     /// The same, but the session did not hold the turnstile that it should have released.
@@ -45,16 +45,16 @@ const SLOT_ONLY: i64 = 1000;
 const TIME_LIMIT: u32 = 60_000;
 
 /// `slot` returns the slot of an attempt, of which the first is 0.
-fn read(answer: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Answer {
+fn read(response: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Response {
     let slot = |number: i64| usize::try_from(number - 1).ok().and_then(&slot);
-    match answer {
-        Some(0) => Answer::Full,
-        Some(HELD_BEFORE) => Answer::HeldBefore,
-        Some(BUSY) => Answer::Busy,
-        Some(UNDER_PSEUDO_ID) => Answer::UnderPseudoId,
-        Some(number) if number < SLOT_ONLY => slot(number).map_or(Answer::Unclear, Answer::Slot),
-        Some(number) => slot(number / SLOT_ONLY).map_or(Answer::Unclear, Answer::SlotOnly),
-        None => Answer::Unclear,
+    match response {
+        Some(0) => Response::Full,
+        Some(HELD_BEFORE) => Response::HeldBefore,
+        Some(BUSY) => Response::Busy,
+        Some(UNDER_PSEUDO_ID) => Response::UnderPseudoId,
+        Some(number) if number < SLOT_ONLY => slot(number).map_or(Response::Unclear, Response::Slot),
+        Some(number) => slot(number / SLOT_ONLY).map_or(Response::Unclear, Response::SlotOnly),
+        None => Response::Unclear,
     }
 }
 
@@ -99,10 +99,10 @@ fn push_attempts<'b, DB: NamedLockBackend>(
 /// repeat the last one, which is not free then.
 pub(crate) struct Enter<'a, const SIZE: usize, const IS_LAST: bool>(pub(crate) &'a Slots);
 
-/// The answer to [`Enter`].
+/// The response to [`Enter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entered {
-    pub(crate) answer: Answer,
+    pub(crate) response: Response,
     /// The value of `CONNECTION_ID()`.
     pub(crate) session: ConnectionId,
     /// The session that holds a slot which there should not be.
@@ -143,15 +143,15 @@ impl<const SIZE: usize, const IS_LAST: bool> diesel::query_builder::QueryId for 
 
 impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LAST> {
     type Row = (Option<i64>, u64, Option<u64>);
-    type Answer = Entered;
+    type Response = Entered;
 
     fn time_limit(&self) -> Option<u32> {
         Some(TIME_LIMIT)
     }
 
-    fn read(&self, (answer, session, beyond): Self::Row) -> Entered {
-        let answer = read(answer, |attempt| (attempt < SIZE).then(|| self.slot(attempt)));
-        Entered { answer, session: ConnectionId::from_column(session), beyond: beyond.map(ConnectionId::from_column) }
+    fn read(&self, (response, session, beyond): Self::Row) -> Entered {
+        let response = read(response, |attempt| (attempt < SIZE).then(|| self.slot(attempt)));
+        Entered { response, session: ConnectionId::from_column(session), beyond: beyond.map(ConnectionId::from_column) }
     }
 }
 
@@ -191,14 +191,14 @@ impl Query for TakeSlot<'_> {
 
 impl Statement for TakeSlot<'_> {
     type Row = (Option<i64>, u64);
-    type Answer = (Answer, ConnectionId);
+    type Response = (Response, ConnectionId);
 
     fn time_limit(&self) -> Option<u32> {
         Some(TIME_LIMIT)
     }
 
-    fn read(&self, (answer, session): Self::Row) -> Self::Answer {
-        (read(answer, |attempt| self.others.get(attempt).copied()), ConnectionId::from_column(session))
+    fn read(&self, (response, session): Self::Row) -> Self::Response {
+        (read(response, |attempt| self.others.get(attempt).copied()), ConnectionId::from_column(session))
     }
 }
 
@@ -232,7 +232,7 @@ impl Query for FirstHeld<'_> {
 
 impl Statement for FirstHeld<'_> {
     type Row = i64;
-    type Answer = Option<usize>;
+    type Response = Option<usize>;
 
     fn is_cached(&self) -> bool {
         false
@@ -272,7 +272,7 @@ impl Query for IsAnyFree<'_> {
 
 impl Statement for IsAnyFree<'_> {
     type Row = i64;
-    type Answer = bool;
+    type Response = bool;
 
     fn read(&self, is_any_free: i64) -> bool {
         is_any_free != 0
@@ -304,9 +304,9 @@ impl Query for CountHeld<'_> {
 impl Statement for CountHeld<'_> {
     type Row = (i64, u64);
     /// Their number, and the value of `CONNECTION_ID()`.
-    type Answer = (usize, ConnectionId);
+    type Response = (usize, ConnectionId);
 
-    fn read(&self, (count, session): Self::Row) -> Self::Answer {
+    fn read(&self, (count, session): Self::Row) -> Self::Response {
         (usize::try_from(count).unwrap_or_default(), ConnectionId::from_column(session))
     }
 }

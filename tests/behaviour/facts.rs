@@ -33,8 +33,8 @@ fn mysql_rounds_a_timeout_below_half_a_second_to_none_and_mariadb_does_not() {
         start.elapsed() >= Duration::from_millis(450)
     };
     match is_mysql() {
-        // On a busy machine, an answer takes its time.
-        true => wait_until("an answer at once", || !waits()),
+        // On a busy machine, a response takes its time.
+        true => wait_until("a response at once", || !waits()),
         false => assert!(waits()),
     }
 }
@@ -243,7 +243,7 @@ fn a_cached_get_lock_that_failed_hangs_at_the_retry_with_libmariadb_only() {
         });
     }
     let (id, retried) = victim.recv_timeout(SOON).expect("a deadlock has a victim");
-    // An answer may take its time on a busy machine.
+    // A response may take its time on a busy machine.
     let limit = if with_libmariadb { Duration::from_secs(2) } else { SOON };
     let hangs = retried.recv_timeout(limit).is_err();
     // Ends the hang.

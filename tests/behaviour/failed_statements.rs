@@ -13,7 +13,7 @@ use testkit::{
     backend::DbConnection,
     database::{Database, database},
     failing::*,
-    round_trips::asked_by,
+    round_trips::round_trips_of,
     world::*,
 };
 
@@ -78,22 +78,22 @@ fn the_cache_is_cleared_before_a_hand_off() {
     });
 }
 
-/// `asked_by` counts executions and prepares. Each is a round trip.
+/// `round_trips_of` counts executions and prepares. Each is a round trip.
 #[test]
 fn an_error_costs_three_round_trips_and_the_cached_statements() {
     let (mut conn, lock) = (connect(), lock());
     let succeed = |conn: &mut DbConnection| lock.run(conn, |_| QueryResult::Ok(())).unwrap();
     let fail = |conn: &mut DbConnection| assert!(lock.run(conn, |_| Err::<(), _>(diesel::NotFound)).is_err());
-    let uncached = asked_by(&mut conn, succeed);
-    assert_eq!(asked_by(&mut conn, |conn| drop(lock.section(conn, |_| Err::<(), ()>(())))), (2, 0));
-    assert_eq!(asked_by(&mut conn, fail), (4, 1));
-    assert_eq!(asked_by(&mut conn, succeed), uncached);
-    assert_eq!(asked_by(&mut conn, succeed), (2, 0));
+    let uncached = round_trips_of(&mut conn, succeed);
+    assert_eq!(round_trips_of(&mut conn, |conn| drop(lock.section(conn, |_| Err::<(), ()>(())))), (2, 0));
+    assert_eq!(round_trips_of(&mut conn, fail), (4, 1));
+    assert_eq!(round_trips_of(&mut conn, succeed), uncached);
+    assert_eq!(round_trips_of(&mut conn, succeed), (2, 0));
 
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     fail(&mut conn);
     succeed(&mut conn);
-    assert_eq!(asked_by(&mut conn, succeed), uncached, "a cache that is off stays off");
+    assert_eq!(round_trips_of(&mut conn, succeed), uncached, "a cache that is off stays off");
 }
 
 diesel::table! { members { id -> Integer, email -> Text, visits -> Integer } }

@@ -322,7 +322,7 @@ fn the_error_with_the_connection_reads_as_the_error_alone_and_turns_into_it() {
     fn acquire(name: &str) -> Result<NamedLockGuard<DbConnection>, NamedLockError> {
         Ok(lock(name).no_wait().acquire(connect())?)
     }
-    let name = fresh("guard_question_mark");
+    let name = fresh("guard_QUESTION_MARK");
     let _elsewhere = hold_elsewhere(&name);
     assert!(acquire(&name).unwrap_err().is_timeout());
     let failed = lock(&name).no_wait().acquire(connect()).unwrap_err();

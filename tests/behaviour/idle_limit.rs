@@ -30,7 +30,7 @@ use testkit::{
 
 use testkit::proxy::Proxy;
 
-use testkit::round_trips::{asked, asked_by};
+use testkit::round_trips::{asked, round_trips_of};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -159,8 +159,8 @@ fn a_host_that_vanishes_between_two_pings_keeps_the_lock_for_the_bound() {
 
 /// The server is about to write more than the network's buffers hold.
 #[test]
-fn a_host_that_vanishes_in_the_middle_of_an_answer_keeps_the_lock_for_the_bound() {
-    let (name, pause) = (fresh("vanishes_answer"), fresh("vanishes_pause"));
+fn a_host_that_vanishes_in_the_middle_of_a_response_keeps_the_lock_for_the_bound() {
+    let (name, pause) = (fresh("vanishes_response"), fresh("vanishes_pause"));
     let mut elsewhere = hold_elsewhere(&pause);
     the_next_waiter_gets_it_in_time(&name, |network, vanish| {
         bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
@@ -177,7 +177,7 @@ fn a_host_that_vanishes_in_the_middle_of_an_answer_keeps_the_lock_for_the_bound(
                      (SELECT GET_LOCK('{pause}', 60) UNION ALL SELECT 1 UNION ALL SELECT 1) three"
                 ))
             })
-            .expect_err("the answer does not get through");
+            .expect_err("the response does not get through");
             Ok(())
         })
     });
@@ -333,7 +333,7 @@ fn it_costs_three_round_trips_more() {
     let (mut conn, name) = (connect(), fresh("bound_cost"));
     let section = |conn: &mut DbConnection| bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
     section(&mut conn);
-    assert_eq!(asked_by(&mut conn, section), (5, 0));
+    assert_eq!(round_trips_of(&mut conn, section), (5, 0));
 }
 
 #[test]
@@ -344,7 +344,7 @@ fn a_connection_that_a_section_can_not_use_is_refused_without_asking() {
             let outcome = bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(()));
             assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
         };
-        assert_eq!(asked_by(conn, refused), (0, 0));
+        assert_eq!(round_trips_of(conn, refused), (0, 0));
         QueryResult::Ok(())
     })
     .unwrap();

@@ -117,7 +117,7 @@ fn cross(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) 
     }
 }
 
-/// If a failed statement stays in the cache, libmariadb waits for ever for the answer to the retry.
+/// If a failed statement stays in the cache, libmariadb waits for ever for the response to the retry.
 #[test]
 fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() {
     bounded("two sessions to get out of a deadlock", || {
@@ -162,7 +162,7 @@ fn kill_queries_until(dry: &AtomicBool, id: u64) {
     }
 }
 
-/// As many in a row as a question survives for certain: it is asked twenty times, and one of those falls into the pause.
+/// As many in a row as a query survives for certain: it is asked twenty times, and one of those falls into the pause.
 fn kill_queries_in_bursts_until(dry: &AtomicBool, id: u64) {
     let mut killer = connect();
     while !dry.load(Ordering::Relaxed) {

@@ -87,14 +87,14 @@ const SECTIONS: [(&str, Section); 13] = [
             Ok(())
         })
     }),
-    ("the question whether it is still held", |interrupted, conn| {
+    ("the query whether it is still held", |interrupted, conn| {
         interrupted.lock().run(conn, |conn| {
             interrupted.interrupt()?;
             assert!(conn.still_holds(&*interrupted.name)?);
             Ok(())
         })
     }),
-    ("the question before a re-entrant section", |interrupted, conn| {
+    ("the query before a re-entrant section", |interrupted, conn| {
         interrupted.lock().run(conn, |conn| {
             interrupted.interrupt()?;
             interrupted.lock().reentrant().run(conn, |_| Ok(()))
@@ -334,7 +334,7 @@ fn a_session_that_was_swapped_out_is_killed_however_often_that_is_interrupted() 
 }
 
 #[test]
-fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_question_is_interrupted() {
+fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_query_is_interrupted() {
     let table = fresh("t");
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     for_all_times("whose transaction it is", |interrupted, conn| {

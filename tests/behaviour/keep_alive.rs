@@ -18,7 +18,7 @@ use testkit::{backend::DbConnection, world::*};
 
 use testkit::proxy::Proxy;
 
-use testkit::round_trips::{asked_by, last_statement};
+use testkit::round_trips::{last_statement, round_trips_of};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -98,7 +98,7 @@ fn a_ping_is_one_round_trip_on_a_warm_connection() {
     let mut conn = connect();
     let ping = |conn: &mut DbConnection| conn.keep_alive_while(ONCE, |_| ());
     ping(&mut conn);
-    assert_eq!(asked_by(&mut conn, ping), (1, 0));
+    assert_eq!(round_trips_of(&mut conn, ping), (1, 0));
 }
 
 #[test]
@@ -114,7 +114,8 @@ fn an_interval_of_zero_counts_as_a_millisecond() {
     let mut conn = connect();
     let own = id(&mut conn);
     let start = Instant::now();
-    let (pings, _) = asked_by(&mut conn, |conn| conn.keep_alive_while(Duration::ZERO, |_| wait_for_pings(own, 5)));
+    let (pings, _) =
+        round_trips_of(&mut conn, |conn| conn.keep_alive_while(Duration::ZERO, |_| wait_for_pings(own, 5)));
     assert!(5 <= pings && pings <= 1 + start.elapsed().as_millis() as i64, "{pings} pings in {:?}", start.elapsed());
 }
 
@@ -158,7 +159,7 @@ fn pings_that_kill_query_interrupts_are_no_loss() {
 
 /// What `is_lost` has said must hold at the end, although the session could continue.
 #[test]
-fn a_session_that_did_not_answer_is_lost_though_it_lives() {
+fn a_session_that_did_not_respond_is_lost_though_it_lives() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut conn, mut admin, name) = (connect(), connect(), fresh("refused"));
@@ -222,7 +223,7 @@ fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
     assert_sound(&pool, &name);
 }
 
-/// Nothing fails then, but the time since the last answer grows. The pings end when the network does.
+/// Nothing fails then, but the time since the last response grows. The pings end when the network does.
 #[test]
 fn on_a_network_that_goes_silent_the_computation_sees_for_how_long() {
     let (network, name) = (Proxy::to(server()), fresh("silent"));
@@ -231,7 +232,7 @@ fn on_a_network_that_goes_silent_the_computation_sees_for_how_long() {
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
         conn.keep_alive_while(OFTEN, |watch| {
             let start = Instant::now();
-            wait_until("answers", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
+            wait_until("responses", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
             network.silence();
             wait_until("the silence to be seen", || watch.silent_for() > bound);
             assert!(!watch.is_lost());

@@ -15,7 +15,7 @@ use testkit::{
     backend::DbConnection,
     database::{Database, database},
     interrupting::InterruptingProxy,
-    round_trips::asked_by,
+    round_trips::round_trips_of,
     world::*,
 };
 
@@ -52,7 +52,7 @@ fn it_takes_four_round_trips_instead_of_eight() {
         let section = |conn: &mut DbConnection| lock.run_transaction(conn, |_| Ok::<_, Error>(())).unwrap();
         let mut conn = connect();
         section(&mut conn);
-        assert_eq!(asked_by(&mut conn, section), (round_trips, 0));
+        assert_eq!(round_trips_of(&mut conn, section), (round_trips, 0));
     }
 }
 

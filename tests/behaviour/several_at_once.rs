@@ -11,7 +11,7 @@ use diesel_named_lock::{LockName, NamedLock, NamedLockError};
 use scopeguard::guard;
 use testkit::{backend::DbConnection, world::*};
 
-use testkit::round_trips::{asked, asked_by};
+use testkit::round_trips::{asked, round_trips_of};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -60,7 +60,7 @@ fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
             lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
         }
         section(&mut conn);
-        assert_eq!(asked_by(&mut conn, section), (round_trips, 0), "{count}");
+        assert_eq!(round_trips_of(&mut conn, section), (round_trips, 0), "{count}");
         let outcome: Outcome<_> = lock(&names).run(&mut conn, |_| Ok(all_held_by(own, &names)));
         assert!(outcome.unwrap(), "{count}");
         assert_all_free(&names);
@@ -73,7 +73,7 @@ fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
     let mut conn = connect();
     let run = |conn: &mut DbConnection, count| lock(&names(count)).run(conn, |_| Outcome::Ok(())).unwrap();
     run(&mut conn, 7);
-    let prepared = [2, 10].map(|count| asked_by(&mut conn, |conn| run(conn, count)).1);
+    let prepared = [2, 10].map(|count| round_trips_of(&mut conn, |conn| run(conn, count)).1);
     assert_eq!(prepared, [1, 1], "the release, which is prepared for each number");
 }
 
@@ -88,7 +88,7 @@ fn one_that_is_busy_is_waited_for_and_those_behind_it_are_not_held_in_the_time()
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {
                 let counting = [asked(&mut conn).0, asked(&mut conn).0];
-                // A whole number of seconds remains only if the first answer takes almost a second.
+                // A whole number of seconds remains only if the first response takes almost a second.
                 let lock = lock(&names).timeout(SOON + Duration::from_millis(999));
                 let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(asked(conn).0));
                 outcome.unwrap() - counting[1] - (counting[1] - counting[0])

@@ -4,7 +4,7 @@ use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::world::*;
 
-use testkit::round_trips::asked_by;
+use testkit::round_trips::round_trips_of;
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -33,7 +33,7 @@ fn a_lock_that_was_released_by_hand_is_held_no_more() {
 }
 
 #[test]
-fn a_killed_session_gets_no_answer() {
+fn a_killed_session_gets_no_response() {
     let (mut conn, name) = (connect(), fresh("holds_killed"));
     let own = id(&mut conn);
     let section = NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
@@ -59,5 +59,5 @@ fn a_name_that_is_not_valid_is_refused_without_asking() {
 fn asking_is_one_round_trip_on_a_warm_connection() {
     let (mut conn, name) = (connect(), LockName::new(fresh("holds_cost")).unwrap());
     conn.still_holds(&name).unwrap();
-    assert_eq!(asked_by(&mut conn, |conn| assert!(!conn.still_holds(&name).unwrap())), (1, 0));
+    assert_eq!(round_trips_of(&mut conn, |conn| assert!(!conn.still_holds(&name).unwrap())), (1, 0));
 }

@@ -60,11 +60,11 @@ fn a_timeout_of_a_second_and_a_half_is_exact() {
 }
 
 #[test]
-fn zero_asks_once_and_does_not_wait() {
+fn zero_tries_once_and_does_not_wait() {
     let name = fresh("zero");
     let elsewhere = hold_elsewhere(&name);
-    // On a busy machine, an answer takes its time.
-    wait_until("an answer at once", || waits_in_vain(&name, Duration::ZERO) < Duration::from_secs(1));
+    // On a busy machine, a response takes its time.
+    wait_until("a response at once", || waits_in_vain(&name, Duration::ZERO) < Duration::from_secs(1));
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
     let outcome: Outcome<_> = connect().with_named_lock(&name, Duration::ZERO, |_| Ok(()));

@@ -84,7 +84,7 @@ fn a_guard_that_is_not_watched_does_not_and_says_so() {
 }
 
 #[test]
-fn a_killed_session_is_reported_to_a_waiter_to_a_question_and_to_the_callback() {
+fn a_killed_session_is_reported_to_a_waiter_to_a_query_and_to_the_callback() {
     let name = fresh("watched_killed");
     let watched = watched(&name);
     let (calls, called) = mpsc::channel();
@@ -244,7 +244,7 @@ fn pings_that_kill_query_interrupts_are_no_loss() {
 
 /// What it has said must hold at the end, although the session could continue.
 #[test]
-fn a_session_that_did_not_answer_is_lost_though_it_lives() {
+fn a_session_that_did_not_respond_is_lost_though_it_lives() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut admin, name) = (connect(), fresh("watched_refused"));
@@ -280,7 +280,7 @@ fn on_a_network_that_goes_silent_the_loss_is_reported_after_the_wait_timeout_and
     network.close();
 }
 
-/// So the release has no answer, not a ping.
+/// So the release has no response, not a ping.
 #[test]
 fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
     let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
@@ -289,7 +289,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
     let own = guard.connection_id().get();
     let watched = guard.keep_alive(WAIT_TIMEOUT / 3).unwrap();
     let mut before = Duration::ZERO;
-    wait_until("a ping to be answered", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
+    wait_until("a ping to be responded", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
     network.silence();
     let (dropped, is_dropped) = mpsc::channel();
     thread::spawn(move || {
@@ -328,7 +328,7 @@ impl Instrumentation for PanicsOnPing {
 }
 
 #[test]
-fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_asked_for() {
+fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_requested() {
     let name = fresh("watched_hook");
     let mut guard = guard_on(connect(), &name);
     guard.set_instrumentation(PanicsOnPing);

@@ -8,13 +8,13 @@ use crate::{stage::*, terminal::Terminal};
 fn it_asks_first_and_does_nothing_without_a_yes() {
     let name = fresh("asked");
     let elsewhere = hold_elsewhere(&name);
-    for answer in ["n\n", "\n", "no yes\n", "\u{4}"] {
+    for response in ["n\n", "\n", "no yes\n", "\u{4}"] {
         let (mut terminal, mut program) = Terminal::start(&tool(&["break", &name]));
         program.stdout.wait_for(&format!("held by connection {} (root@", elsewhere.id));
         program
             .stdout
             .wait_for("Kill that session? Its program keeps running, and may overlap with the next holder. [y/N] ");
-        terminal.type_in(answer);
+        terminal.type_in(response);
         program.stdout.wait_for("nothing was done");
         assert_eq!(program.status(), 1);
         assert_eq!(holder(&name), Some(elsewhere.id));

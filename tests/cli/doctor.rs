@@ -35,7 +35,7 @@ fn its_status_is_what_the_worst_finding_is_to_a_monitor() {
 }
 
 #[test]
-fn a_server_that_does_not_answer_is_unknown() {
+fn a_server_that_does_not_respond_is_unknown() {
     let nowhere = "mysql://nobody@127.0.0.1:1/nowhere";
     let text = finish(tool_at(nowhere, &["doctor"]));
     assert_eq!((text.status, &*text.stderr), (3, ""));

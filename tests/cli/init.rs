@@ -6,7 +6,7 @@ use testkit::{database::database, formats::*, world::server};
 use crate::stage;
 
 #[test]
-fn it_prints_the_tables_that_are_asked_for_or_all() {
+fn it_prints_the_tables_that_are_requested_or_all() {
     for (options, fence, jobs) in [
         (&[][..], true, true),
         (&["--fence"], true, false),

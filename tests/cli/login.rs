@@ -57,7 +57,7 @@ fn the_password_comes_from_the_url_or_a_file() {
 }
 
 #[test]
-fn the_password_is_asked_for_on_the_terminal_which_does_not_show_it() {
+fn the_password_is_requested_on_the_terminal_which_does_not_show_it() {
     let url = url_of(&account(""), server().url());
     let (mut terminal, mut program) = Terminal::start(&tool_at(&url, &["holder", "x", "--ask-password"]));
     program.stdout.wait_for("Password: ");

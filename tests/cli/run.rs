@@ -79,7 +79,7 @@ fn a_command_that_cannot_be_run_has_the_status_that_shells_give_and_the_lock_is_
 }
 
 #[test]
-fn a_wrong_command_line_is_refused_before_the_server_is_asked() {
+fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
     let nowhere = ["--url", "mysql://nobody@127.0.0.1:1/nowhere"];
     let refused = |name: &str, arguments: &[&str]| status(name, &[&nowhere, arguments].concat());
     assert_eq!(refused("", &["true"]), 64);
@@ -253,7 +253,7 @@ fn a_lost_lock_ends_the_command_also_if_the_terminal_is_stopped() {
 }
 
 #[test]
-fn on_loss_the_command_is_killed_or_let_be_if_that_is_asked_for() {
+fn on_loss_the_command_is_killed_or_let_be_if_that_is_requested() {
     let name = fresh("lost_and_killed");
     let mut killed = start(&name, &["--on-loss", "kill", "--", "sh", "-c", "trap '' TERM; echo ready; read line"]);
     killed.stdout.wait_for("ready\n");
@@ -302,7 +302,7 @@ fn the_session_outlives_the_server_s_idle_timeout() {
     let mut program = Program::start(&mut command);
     assert_eq!(program.status(), 0, "{}", program.stderr);
 
-    // As short as the usual time between two questions. On a busy machine, the session may be idle for that long before the first.
+    // As short as the usual time between two queries. On a busy machine, the session may be idle for that long before the first.
     conn.batch_execute("SET GLOBAL wait_timeout = 1").expect("an account of its own");
     wait_until("a session that lives", || status("short", &["--url", server.url(), "true"]) == 0);
 }

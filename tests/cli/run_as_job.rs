@@ -143,7 +143,7 @@ fn a_monitor_learns_that_there_was_no_success_in_time() {
 }
 
 #[test]
-fn wrong_options_of_a_job_are_refused_before_the_server_is_asked() {
+fn wrong_options_of_a_job_are_refused_before_the_server_is_queried() {
     for options in [
         "--once-per 0",
         "--once-per 1d --offset 1d",

@@ -111,7 +111,7 @@ fn an_exclusive_run_holds_the_library_s_lock_of_its_name_however_long() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_before_the_server_is_asked() {
+fn what_makes_no_sense_is_refused_before_the_server_is_queried() {
     let refused = |name: &str, options: &[&str]| {
         let nowhere = ["run", "--url", "mysql://nobody@127.0.0.1:1/nowhere", "--name", name];
         let refused = finish(bare_tool(&[&nowhere, options, &["true"]].concat()));

@@ -41,7 +41,7 @@ fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
         });
     }
 
-    // The servers grant a lock in the order in which it was asked for.
+    // The servers grant a lock in the order in which it was requested.
     let mut expected = String::new();
     for (before, (language, program)) in IN_TURN.into_iter().zip(&mut programs).enumerate() {
         expected += &format!("{language} begins\n");

@@ -32,7 +32,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .perhaps(&[Lost, Interrupted])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
-        // Nothing is handed on before the server has answered.
+        // Nothing is handed on before the server has responded.
         scenario("network_silent_at_the_hand_off_then_resumed", silent_then_resumed, &[Ok]).pool(&[Kept]),
         scenario("network_silent_at_the_hand_off_then_closed", silent_then_closed, &[Lost, Ok])
             .free_within(SOON)
@@ -119,9 +119,9 @@ fn query_killed(stage: &Stage) {
         });
         stage.free_now();
     }
-    stage.check(interrupted.all() > 0 || !can_be, "no question was interrupted");
+    stage.check(interrupted.all() > 0 || !can_be, "no query was interrupted");
     stage.note(format!(
-        "{} questions failed, {} of them with the lock still held",
+        "{} queries failed, {} of them with the lock still held",
         interrupted.all(),
         interrupted.held()
     ));
@@ -148,7 +148,7 @@ fn silent(stage: &Stage, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Lock
 
 fn silent_then_resumed(stage: &Stage) {
     silent(stage, PATIENCE, |network, locks| {
-        stage.check(waiting(stage, locks) == 1, "the next one did not wait for the answer");
+        stage.check(waiting(stage, locks) == 1, "the next one did not wait for the response");
         network.resume();
     });
 }

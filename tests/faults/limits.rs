@@ -81,7 +81,7 @@ fn time_limit_at_the_grant(stage: &Stage) {
     failed.watch(&mut conn, stage);
     let lock = stage.lock().timeout(TIMEOUT);
     let mut race = Race::after(TIMEOUT);
-    // MariaDB's own timeout is exact, and an answer, not an error.
+    // MariaDB's own timeout is exact, and a response, not an error.
     let (begin, can_be) = (Instant::now(), stage.is_mysql());
     while stage.tries(begin, stage.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_be)) {
         let outcome = thread::scope(|scope| {

@@ -21,7 +21,7 @@ pub const WAIT_TIMEOUT_OF_ONE_SECOND: Duration = WAIT_TIMEOUT.saturating_add(SOO
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The section waits for the answer to its release, for as long as the silence lasts: nothing is said too early.
+        // The section waits for the response to its release, for as long as the silence lasts: nothing is said too early.
         scenario("network_silent_while_holding_then_resumed", silent_while_holding_then_resumed, &[Ok]).pool(&[Kept]),
         scenario("network_silent_while_holding_then_closed", silent_while_holding_then_closed, &[Lost])
             .free_within(SOON)
@@ -67,7 +67,7 @@ fn silent_while_holding(stage: &Stage, meanwhile: impl FnOnce(&Proxy)) {
             })
         });
         network.until_withheld();
-        stage.check(!section.is_finished(), "the section ended without an answer from the server");
+        stage.check(!section.is_finished(), "the section ended without a response from the server");
         stage.check(stage.holder() == Some(own), "the session holds the lock no more");
         meanwhile(&network);
         joined(section);
@@ -116,7 +116,7 @@ fn silent_while_waiting_then_resumed(stage: &Stage) {
         network.silence();
         assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
         wait_until("the grant", || stage.holder() == Some(own));
-        stage.check(!section.is_finished(), "the section ended without an answer from the server");
+        stage.check(!section.is_finished(), "the section ended without a response from the server");
         network.resume();
         joined(section);
     });

@@ -54,7 +54,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .pool(&[Replaced]),
         scenario("async_network_silent_at_the_release_then_resumed", network_silent_then_resumed, &[Ok]).pool(&[Kept]),
-        // Nobody waits longer than 10 s for an answer, and then 1 s for the session to be killed.
+        // Nobody waits longer than 10 s for a response, and then 1 s for the session to be killed.
         scenario("async_network_silent_at_the_release_for_ever", network_silent_for_ever, &[Lost])
             .free_within(SOON)
             .since("the close")
@@ -216,7 +216,7 @@ fn network_silent_then_resumed(stage: &Stage) {
     thread::scope(|scope| {
         let section = scope.spawn(|| room.section(&mut conn, || network.silence()));
         network.until_withheld();
-        stage.check(!section.is_finished(), "the section ended without an answer from the server");
+        stage.check(!section.is_finished(), "the section ended without a response from the server");
         stage.check(stage.holder() == Some(own), "the session holds the lock no more");
         network.resume();
         joined(section);

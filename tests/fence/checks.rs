@@ -10,7 +10,7 @@ use diesel::{
 };
 use diesel_named_lock::fence::{self, FenceError};
 
-use testkit::{backend::DbConnection, round_trips::asked_by, world::*};
+use testkit::{backend::DbConnection, round_trips::round_trips_of, world::*};
 
 use crate::stage::*;
 
@@ -171,5 +171,5 @@ fn a_check_that_passes_prepares_and_executes_one_statement() {
     let mut conn = database.connect();
     let token = fencing(token(&mut conn, &name));
     begin(&mut conn).unwrap();
-    assert_eq!(asked_by(&mut conn, |conn| fence::check(conn, &name, token).unwrap()), (1, 1));
+    assert_eq!(round_trips_of(&mut conn, |conn| fence::check(conn, &name, token).unwrap()), (1, 1));
 }

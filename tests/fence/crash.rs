@@ -43,7 +43,7 @@ fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
     server.start_again().expect("the server");
     assert_eq!(token(&mut connect(&server), "stock"), 4);
 
-    // And an orderly end: the server may be gone before it has answered.
+    // And an orderly end: the server may be gone before it has responded.
     let _ = connect(&server).batch_execute("SHUTDOWN");
     assert!(server.ends_within(PATIENCE), "the server does not end");
     server.start_again().expect("the server");

@@ -149,7 +149,7 @@ async fn a_connection_whose_token_or_check_is_dropped_is_marked_broken() {
     }
 }
 
-/// The application drops a query of its own, and continues. The next answers are those to earlier questions.
+/// The application drops a query of its own, and continues. The next responses are those to earlier queries.
 #[tokio::test]
 async fn on_a_connection_that_is_out_of_step_there_is_no_token() {
     let (database, name) = (database_with_fences(), fresh("out_of_step"));
@@ -166,10 +166,10 @@ async fn on_a_connection_that_is_out_of_step_there_is_no_token() {
     assert_free_soon(&name);
 }
 
-/// The check is prepared, so that its next answer, on a connection that is out of step, can be that to the dropped query.
+/// The check is prepared, so that its next response, on a connection that is out of step, can be that to the dropped query.
 // Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_check_is_not_answered_by_an_earlier_question() {
+async fn a_check_gets_no_response_from_an_earlier_query() {
     let (database, name) = (database_with_fences(), fresh("earlier"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     let (old, new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());

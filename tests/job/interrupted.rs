@@ -47,7 +47,7 @@ fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
 fn an_end_is_recorded_however_often_it_is_interrupted() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
-    // Of a failure, also its `ROLLBACK` and the question whose row it is.
+    // Of a failure, also its `ROLLBACK` and the query whose row it is.
     let of_failure = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
     for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &of_failure)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
@@ -95,7 +95,7 @@ fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_
     }
 }
 
-/// Also if the question which table is missing would be answered wrongly.
+/// Also if the query which table is missing would get a wrong result.
 #[test]
 fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_said_to_be_missing() {
     let database = database_with_ledger();
@@ -109,7 +109,7 @@ fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_said_to_be_miss
 }
 
 #[test]
-fn the_status_is_told_however_often_its_questions_are_interrupted() {
+fn the_status_is_told_however_often_its_queries_are_interrupted() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
     let job = job("interrupted_status").at_most_every(HOUR);
@@ -139,7 +139,7 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
                     assert!(matches!(last.state, JobState::Succeeded { .. }), "{last:?}");
                     assert_eq!(last.runs, 1, "{last:?}");
                     ran += 1;
-                    // An empty answer would be a run that never was.
+                    // An empty response would be a run that never was.
                     let seen = job.status(&mut conn).map(|last| last.is_some());
                     assert!(matches!(seen, Ok(true) | Err(JobError::Ledger { .. })), "{seen:?}");
                     let second = run(&job, &mut conn);

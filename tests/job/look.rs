@@ -110,7 +110,7 @@ fn sessions_that_read_what_is_not_committed_ask_under_the_lock() {
 
 /// Whether it still runs, only the lock can tell.
 #[test]
-fn after_a_run_that_never_ended_the_job_is_asked_for_under_the_lock() {
+fn after_a_run_that_never_ended_the_job_is_checked_under_the_lock() {
     let database = database_with_ledger();
     let job = job("never_ended").at_most_every(HOUR).retry_abandoned_after(HOUR);
     abandon(&job, &database);

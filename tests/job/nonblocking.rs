@@ -326,7 +326,7 @@ async fn a_run_that_leaves_its_connection_out_of_step_is_lost_and_shows_as_aband
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_whose_question_for_a_status_is_dropped_is_marked_broken() {
+async fn a_connection_whose_query_for_a_status_is_dropped_is_marked_broken() {
     let (database, job) = (database_with_ledger(), hourly("asked"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     assert!(polled(1, job.status(&mut conn)).await.is_none());

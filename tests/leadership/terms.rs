@@ -41,7 +41,7 @@ fn a_leader_without_the_table_has_no_term() {
 
 /// A writer that has checked the last term holds the next one up.
 #[test]
-fn a_term_that_can_not_be_issued_is_asked_for_again() {
+fn a_term_that_can_not_be_issued_is_requested_again() {
     let (database, name) = (database(), fresh("term_held_up"));
     let mut writer = database.connect();
     writer.batch_execute(UP).unwrap();

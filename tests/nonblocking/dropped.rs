@@ -248,7 +248,7 @@ fn without_a_runtime_the_lock_is_free_too() {
     assert_free_soon(&name);
 }
 
-/// As `timeout(statement)` in the closure: the connection would answer the next question with the last answer. The statement waits for
+/// As `timeout(statement)` in the closure: the connection would respond to the next query with the last response. The statement waits for
 /// the lock `gate` until it is dropped.
 async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &str) {
     let (gate, id) = (fresh("gate"), id(conn).await);
@@ -259,7 +259,7 @@ async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &s
 }
 
 #[tokio::test]
-async fn a_statement_that_the_closure_drops_makes_the_section_lost_and_never_gives_a_wrong_answer() {
+async fn a_statement_that_the_closure_drops_makes_the_section_lost_and_never_gives_a_wrong_response() {
     let mut conn = connect().await;
     let table = table(&mut conn).await;
     conn.batch_execute(&format!("INSERT INTO {table} VALUES (1), (2)")).await.unwrap();
@@ -287,19 +287,19 @@ async fn a_statement_that_the_closure_drops_makes_the_section_lost_and_never_giv
 }
 
 #[tokio::test]
-async fn inside_the_closure_still_holds_gives_no_answer_that_is_not_its_own() {
+async fn inside_the_closure_still_holds_gives_no_response_that_is_not_its_own() {
     let (name, mut conn) = (fresh("stale"), connect().await);
     let outcome = conn.with_named_lock(&*name, SOON, async |conn| {
         drop_a_statement(conn, "SELECT GET_LOCK('gate', 60)").await;
-        let answer = conn.still_holds(&*name).await;
-        assert!(matches!(answer, Err(NamedLockError::Database(_))), "{answer:?}");
+        let response = conn.still_holds(&*name).await;
+        assert!(matches!(response, Err(NamedLockError::Database(_))), "{response:?}");
         Ok::<_, NamedLockError>(())
     });
     assert!(matches!(outcome.await, Err(NamedLockError::Lost { .. })));
     assert_free_soon(&name);
 }
 
-/// Its transaction would take the answer for that to its first statement.
+/// Its transaction would take the response for that to its first statement.
 #[tokio::test]
 async fn a_guard_that_was_asked_whether_it_holds_and_not_awaited_refuses_a_transaction() {
     let (lock, mut asked) = (NamedLock::new(fresh("asked")).unwrap(), false);

@@ -41,7 +41,7 @@ async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
 /// Lets `section` be dropped at one await after the other.
 async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
-    /// An answer that is there already is not waited for, so that an await is not always the same one. On a busy machine, that is
+    /// A response that is there already is not waited for, so that an await is not always the same one. On a busy machine, that is
     /// most of them.
     const ROUNDS: u32 = 4;
     /// Each drops one section at least.
@@ -54,9 +54,9 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
         }
         let wait = count % AWAITS;
         // The second one asks what the first has prepared.
-        for answer in 0..2 {
+        for response in 0..2 {
             let mut conn = pool.get().await.unwrap();
-            assert_eq!(number(&mut conn, &format!("SELECT {answer} AS number")).await, answer, "dropped at {wait}");
+            assert_eq!(number(&mut conn, &format!("SELECT {response} AS number")).await, response, "dropped at {wait}");
         }
         dropped += u32::from(section(wait).await.is_none());
         // A pool finishes the acquire of a dropped task, so a lock that was free may be held once more, for a moment.

@@ -103,7 +103,7 @@ async fn a_section_with_an_idle_limit_is_ok_however_often_its_timeouts_are_inter
 }
 
 #[tokio::test]
-async fn a_re_entrant_section_is_ok_however_often_its_questions_are_interrupted() {
+async fn a_re_entrant_section_is_ok_however_often_its_queries_are_interrupted() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
         let outcome: Outcome<_> = interrupted
@@ -111,7 +111,7 @@ async fn a_re_entrant_section_is_ok_however_often_its_questions_are_interrupted(
             .run(&mut conn, async |conn| {
                 interrupted.interrupt("").unwrap();
                 interrupted.lock().reentrant().run(conn, async |_| Outcome::Ok(())).await?;
-                assert_eq!(interrupted.proxy.interrupted(), times, "the question at its start");
+                assert_eq!(interrupted.proxy.interrupted(), times, "the query at its start");
                 interrupted.lock().reentrant().run(conn, async |_| interrupted.interrupt("")).await
             })
             .await;

@@ -1,4 +1,4 @@
-//! Closures that leave their connection at odds with the server: it still answers something else, or will for long.
+//! Closures that leave their connection at odds with the server: it still returns something else, or will for long.
 
 use std::{sync::Arc, time::Duration};
 

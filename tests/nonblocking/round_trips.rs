@@ -38,7 +38,7 @@ fn besides_counting([first, second, third]: [Asked; 3]) -> Asked {
 }
 
 /// How much `work` adds, on a connection that it has been on before.
-async fn asked_by(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Asked {
+async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Asked {
     let mut conn = work(connect().await).await;
     let counting = [asked(&mut conn).await, asked(&mut conn).await];
     let mut conn = work(conn).await;
@@ -51,7 +51,7 @@ async fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
         conn.with_named_lock(fresh("cost"), SOON, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
         conn
     };
-    assert_eq!(asked_by(section).await, [2, 0, 0, 0]);
+    assert_eq!(round_trips_of(section).await, [2, 0, 0, 0]);
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn a_section_with_a_transaction_is_four_round_trips() {
         ran.await.unwrap();
         conn
     };
-    assert_eq!(asked_by(section).await, [4, 0, 0, 0]);
+    assert_eq!(round_trips_of(section).await, [4, 0, 0, 0]);
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn trying_in_vain_is_one_round_trip_and_trying_with_success_is_two() {
             assert_eq!(tried.unwrap(), ran);
             conn
         };
-        assert_eq!(asked_by(try_it).await, [round_trips, 0, 0, 0], "{name}");
+        assert_eq!(round_trips_of(try_it).await, [round_trips, 0, 0, 0], "{name}");
     }
 }
 
@@ -82,7 +82,7 @@ async fn trying_in_vain_is_one_round_trip_and_trying_with_success_is_two() {
 async fn a_guard_is_two_round_trips() {
     let lock = NamedLock::new(fresh("cost_guard")).unwrap();
     let guard = async |conn: AsyncDbConnection| lock.acquire(conn).await.unwrap().release().await.unwrap();
-    assert_eq!(asked_by(guard).await, [2, 0, 0, 0]);
+    assert_eq!(round_trips_of(guard).await, [2, 0, 0, 0]);
 }
 
 #[tokio::test]
@@ -93,7 +93,7 @@ async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
             lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
             conn
         };
-        assert_eq!(asked_by(section).await, [round_trips, 0, 0, 0], "{count}");
+        assert_eq!(round_trips_of(section).await, [round_trips, 0, 0, 0], "{count}");
     }
 }
 
@@ -111,7 +111,7 @@ async fn a_lock_that_is_handed_on_is_one_round_trip() {
         });
         section.await.unwrap()
     };
-    // The first hand-off prepares its question.
+    // The first hand-off prepares its query.
     let (_, [first, second], [third, _]) = join!(section(2), section(1), section(0));
     assert_eq!(besides_counting([first, second, third]), [1, 0, 0, 0]);
 }

@@ -226,14 +226,14 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
     let (name, mut conn) = (fresh("between_pings"), connect().await);
     let own = id(&mut conn).await;
     let section = conn.with_named_lock(&*name, SOON, async |conn| {
-        let is_answered = AtomicBool::new(false);
+        let is_responded = AtomicBool::new(false);
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
                 let start = Instant::now();
-                // Polled right after the pings: since the start, one of them was sent and answered, and no other one is under way.
+                // Polled right after the pings: since the start, one of them was sent and got a response, and no other one is under way.
                 poll_fn(|_| -> Poll<()> {
                     let elapsed = start.elapsed();
-                    is_answered.store(watch.silent_for() < elapsed, Ordering::Relaxed);
+                    is_responded.store(watch.silent_for() < elapsed, Ordering::Relaxed);
                     Poll::Pending
                 })
                 .await
@@ -241,7 +241,7 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
             let mut computing = pin!(computing);
             poll_fn(|cx| {
                 let _ = computing.as_mut().poll(cx);
-                if AtomicBool::load(&is_answered, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
+                if AtomicBool::load(&is_responded, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         }

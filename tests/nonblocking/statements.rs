@@ -15,7 +15,7 @@ use testkit::{
 use crate::storm::{
     cut::Cut,
     source::{Plain, Source},
-    work::{ROWS, assert_answers},
+    work::{ROWS, assert_responses},
 };
 
 const SECTIONS: usize = 150;
@@ -35,7 +35,7 @@ impl Statement {
 
     async fn run<C: NamedLockConnection<Db>>(self, conn: &mut C, table: &str) -> QueryResult<()> {
         match self {
-            Self::Select => assert_answers(conn).await,
+            Self::Select => assert_responses(conn).await,
             Self::Sleep => drop(sql_query("SELECT SLEEP(0.002)").execute(conn).await?),
             Self::Transaction => {
                 let insert = format!("INSERT INTO {table} VALUES (1)");
@@ -52,19 +52,19 @@ async fn go_on<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
     match fastrand::u8(..3) {
         0 => {}
         1 => {
-            let answer = conn.still_holds(&lock.names()[0]).await;
-            assert!(!matches!(answer, Ok(false)), "{answer:?}");
+            let response = conn.still_holds(&lock.names()[0]).await;
+            assert!(!matches!(response, Ok(false)), "{response:?}");
         }
         _ => {
             let inner = lock.clone().reentrant();
             // What it returns may be any error; that it runs its closure on a connection out of step may not be.
-            let _: Result<(), NamedLockError> = inner.run(conn, async |conn| answers(conn).await).await;
+            let _: Result<(), NamedLockError> = inner.run(conn, async |conn| responses(conn).await).await;
         }
     }
 }
 
-async fn answers<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
-    assert_answers(conn).await;
+async fn responses<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
+    assert_responses(conn).await;
     Ok(())
 }
 
@@ -74,7 +74,7 @@ async fn drop_statements<S: Source>(source: S) {
     let (mut dropped_count, mut lost_count) = (0, 0);
     for _ in 0..SECTIONS {
         let mut conn = source.get().await;
-        assert_answers(&mut conn).await;
+        assert_responses(&mut conn).await;
         let (statement, cut) = (Statement::random(), Cut::random(6));
         let mut is_dropped = false;
         let section = lock.run(&mut conn, async |conn| {
@@ -96,7 +96,7 @@ async fn drop_statements<S: Source>(source: S) {
             other => panic!("{statement:?}, {cut:?}: {other:?}"),
         }
         // In step, or refused.
-        match lock.run(&mut conn, async |conn| answers(conn).await).await {
+        match lock.run(&mut conn, async |conn| responses(conn).await).await {
             Ok(()) => {}
             Err(NamedLockError::Broken { .. }) if is_dropped => {}
             other => panic!("{statement:?}, {cut:?}: {other:?}"),
@@ -108,16 +108,16 @@ async fn drop_statements<S: Source>(source: S) {
 }
 
 #[tokio::test]
-async fn dropped_statements_on_plain_connections_give_no_wrong_answer() {
+async fn dropped_statements_on_plain_connections_give_no_wrong_response() {
     drop_statements(Plain).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_statements_on_bb8_give_no_wrong_answer() {
+async fn dropped_statements_on_bb8_give_no_wrong_response() {
     drop_statements(bb8_of(1).await).await;
 }
 
 #[tokio::test]
-async fn dropped_statements_on_deadpool_give_no_wrong_answer() {
+async fn dropped_statements_on_deadpool_give_no_wrong_response() {
     drop_statements(deadpool_of(1)).await;
 }

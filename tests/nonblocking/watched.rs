@@ -55,7 +55,7 @@ async fn a_network_that_goes_silent_is_noticed_when_the_server_may_have_given_th
     proxy.silence();
     // If this thread runs late, `timeout` sees the loss before it looks at the time.
     let noticed = timeout(Duration::from_secs(9), watched.lost()).await;
-    noticed.expect("the silence is noticed, and not only by the time limit of an answer");
+    noticed.expect("the silence is noticed, and not only by the time limit of a response");
     drop(watched);
     wait_until("the server to give the session up", || holder(&name).is_none());
 }

@@ -1,6 +1,6 @@
-//! An operator's question that `KILL QUERY` interrupts is answered right or not at all.
+//! An operator's query that `KILL QUERY` interrupts returns the right result or none.
 //!
-//! Servers answer some questions that were interrupted, without an error, as if there were nothing: a subquery of `EXISTS` that is
+//! Servers respond to some queries that were interrupted, without an error, as if there were nothing: a subquery of `EXISTS` that is
 //! interrupted is false.
 
 use std::{
@@ -23,31 +23,31 @@ use testkit::{
 
 use crate::stage::*;
 
-/// How long a question is asked over and over.
+/// How long a query is asked over and over.
 const LONG_ENOUGH: Duration = Duration::from_secs(3);
 
-/// Asks while another session interrupts, as often as it can. `ask` returns whether it was answered.
+/// Asks while another session interrupts, as often as it can. `ask` returns whether it got a response.
 fn under_a_rain_of_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,
     mut ask: impl FnMut(&mut DbConnection) -> bool,
 ) {
     let (over, own) = (AtomicBool::new(false), id(conn));
-    let (start, mut answered) = (Instant::now(), false);
+    let (start, mut responded) = (Instant::now(), false);
     thread::scope(|scope| {
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
-                // So that some of it is answered, and each statement is interrupted at some time: it lasts longer on a busy machine.
+                // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer on a busy machine.
                 thread::sleep(Duration::from_micros(fastrand::u64(..1000 * (1 + start.elapsed().as_secs()))));
             }
         });
         let _over = scopeguard::guard((), |()| over.store(true, Ordering::Relaxed));
-        while start.elapsed() < LONG_ENOUGH || (!answered && start.elapsed() < PATIENCE) {
-            answered |= ask(conn);
+        while start.elapsed() < LONG_ENOUGH || (!responded && start.elapsed() < PATIENCE) {
+            responded |= ask(conn);
         }
     });
-    assert!(answered, "no question was ever answered");
+    assert!(responded, "no query ever succeeded");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_report_that_kill_query_interrupts_has_every_finding() {
 }
 
 #[test]
-fn a_holder_that_is_asked_for_under_kill_query_is_returned() {
+fn a_holder_that_is_queried_under_kill_query_is_returned() {
     let mut conn = connect();
     let (name, _) = scoped("interrupted");
     let elsewhere = hold_elsewhere(name.as_str());

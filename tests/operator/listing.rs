@@ -18,7 +18,7 @@ fn a_held_lock_is_listed_with_its_holder() {
     let elsewhere = hold_elsewhere(name.as_str());
 
     let mut conn = operator();
-    // A server may show a statement for a moment after its answer.
+    // A server may show a statement for a moment after its response.
     wait_for_state(&mut conn, &name, "the holder to be idle", |lock| {
         lock.holder.as_ref().is_some_and(|holder| holder.statement.is_none())
     });

@@ -111,16 +111,19 @@ async fn an_account_without_the_privileges_gets_the_grant() {
         sql_query(statement).execute(&mut conn).await.unwrap();
     }
     let mut denied = connect_to(&server().tcp_url().replacen("root", &format!("{user}:x"), 1)).await;
-    let answers = [named_locks(&mut denied).await.err(), break_lock(&mut denied, &name).await.err()];
+    let responses = [named_locks(&mut denied).await.err(), break_lock(&mut denied, &name).await.err()];
     sql_query(format!("DROP USER {user}@'%'")).execute(&mut conn).await.unwrap();
-    for answer in answers {
-        assert!(matches!(&answer, Some(OperatorError::Denied { grant, .. }) if grant.contains(&user)), "{answer:?}");
+    for response in responses {
+        assert!(
+            matches!(&response, Some(OperatorError::Denied { grant, .. }) if grant.contains(&user)),
+            "{response:?}"
+        );
     }
     assert_eq!(holder(&mut conn, &name).await.unwrap().unwrap().connection_id.get(), elsewhere.id);
 }
 
 #[tokio::test]
-async fn a_question_that_is_interrupted_is_asked_again() {
+async fn a_query_that_is_interrupted_is_asked_again() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, expected) = (connect_to(proxy.url()).await, server_report(&mut connect().await).await.unwrap());
     for (statement, times) in [("VERSION()", 1), ("SHOW VARIABLES", 9), ("CONNECTION_ID()", 2)] {
@@ -150,7 +153,7 @@ async fn dropped_at_any_await_a_list_leaves_a_connection_that_is_refused() {
     assert!(dropped >= 3, "a list takes three statements at least, and was dropped {dropped} times");
 }
 
-/// The application drops a query of its own: no list is made of the answer to that one.
+/// The application drops a query of its own: no list is made of the response to that one.
 #[tokio::test]
 async fn on_a_connection_that_is_out_of_step_nothing_is_listed() {
     let (name, mut conn) = (lock_name("out_of_step"), connect_slowly_to(server().tcp_url()).await);

@@ -45,7 +45,7 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
         }
         let mut turn = 0;
         loop {
-            // Only the session that was asked answers, so both may speak to the client.
+            // Only the session that was asked responds, so both may speak to the client.
             let packet = read_packet(&mut client)?;
             if [COM_QUERY, COM_STMT_PREPARE].contains(&packet[HEADER]) {
                 turn = usize::from(route(String::from_utf8_lossy(&packet[HEADER + 1..]).trim()));

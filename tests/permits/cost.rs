@@ -6,7 +6,7 @@ use diesel_named_lock::{NamedLock, permits::SharedLock};
 
 use testkit::{
     backend::DbConnection,
-    round_trips::{asked_by, last_statement},
+    round_trips::{last_statement, round_trips_of},
     world::*,
 };
 
@@ -15,7 +15,7 @@ use crate::stage::*;
 /// Of a section, once what it needs is prepared.
 fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
     lock.run(conn, |_| Outcome::Ok(())).unwrap();
-    asked_by(conn, |conn| lock.run(conn, |_| Outcome::Ok(())).unwrap())
+    round_trips_of(conn, |conn| lock.run(conn, |_| Outcome::Ok(())).unwrap())
 }
 
 #[test]

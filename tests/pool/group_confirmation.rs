@@ -1,4 +1,4 @@
-//! Hand-offs that are proven later, several by one answer of the server.
+//! Hand-offs that are proven later, several by one response of the server.
 
 use std::{
     panic,
@@ -27,7 +27,7 @@ use testkit::{backend::DbConnection, world::*};
 use crate::line::*;
 
 #[test]
-fn one_answer_serves_several_hand_offs_and_eight_at_most() {
+fn one_response_serves_several_hand_offs_and_eight_at_most() {
     // One connection, so that no section asks by itself.
     let (locks, name) = (grouped(pool(1)), lock_name("one_for_several"));
     let round_trips = round_trips_of_hand_offs(&locks, &name, 24, 1);
@@ -200,7 +200,7 @@ fn a_section_inside_another_one_waits_for_nobody_behind_it() {
     assert!(outcomes.iter().flatten().all(Result::is_ok), "{outcomes:?}");
 }
 
-/// The answer of a session that is on another server is no proof, even if there is a session with the same id that holds the same lock.
+/// The response of a session that is on another server is no proof, even if there is a session with the same id that holds the same lock.
 #[test]
 fn another_server_proves_nothing() {
     let elsewhere = Server::start(Product::wanted()).expect("a second server");
@@ -218,14 +218,14 @@ fn another_server_proves_nothing() {
         let (quick, last) = behind_a_quick_section(&locks, &name, |conn, ahead| {
             assert_eq!(id(conn), own);
             let before = check_ins.0.load(SeqCst);
-            let questions = || check_ins.0.load(SeqCst) - before;
-            wait_until("the section before to ask, or to return", || questions() >= 2 || ahead.returned.load(SeqCst));
-            (questions(), ahead.returned.load(SeqCst))
+            let queries = || check_ins.0.load(SeqCst) - before;
+            wait_until("the section before to ask, or to return", || queries() >= 2 || ahead.returned.load(SeqCst));
+            (queries(), ahead.returned.load(SeqCst))
         });
         quick.unwrap();
-        let (questions, returned) = last.unwrap().unwrap();
-        assert!(questions == 0 || !returned, "it has taken another server's answer for a proof");
-        questions >= 2
+        let (queries, returned) = last.unwrap().unwrap();
+        assert!(queries == 0 || !returned, "it has taken another server's response for a proof");
+        queries >= 2
     });
 }
 

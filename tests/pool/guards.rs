@@ -243,7 +243,7 @@ fn a_guard_is_kept_alive_and_then_the_next_thread_gets_its_lock() {
     assert_free_soon(name.as_str());
 }
 
-/// The thread that pings it waits on, with the guard and its connection: for an answer to a ping, or to the release.
+/// The thread that pings it waits on, with the guard and its connection: for a response to a ping, or to the release.
 #[test]
 fn a_watched_guard_that_is_dropped_on_a_network_that_goes_silent_leaves_its_lock_to_the_next_thread() {
     for is_known in [true, false] {

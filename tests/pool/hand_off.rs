@@ -12,7 +12,7 @@ use testkit::world::*;
 
 use crate::line::*;
 
-/// Nothing but the question whether it is still held: no release, no ping of the pool, no acquire.
+/// Nothing but the query whether it is still held: no release, no ping of the pool, no acquire.
 #[test]
 fn a_hand_off_is_one_round_trip_on_the_same_connection() {
     let (locks, name) = (generous(4), lock_name("one_round_trip"));
@@ -160,7 +160,7 @@ fn a_session_that_is_killed_after_a_hand_off_is_lost_to_its_section_only() {
     assert_free(name.as_str());
 }
 
-/// On MySQL, the question whether the lock is held can't tell of the transaction.
+/// On MySQL, the query whether the lock is held can't tell of the transaction.
 #[test]
 fn a_transaction_begun_by_raw_sql_is_handed_on_by_mysql_only() {
     let (name, table) = (lock_name("raw"), fresh("raw"));

@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the question with which a lock is handed on.
+//! `KILL QUERY` at the query with which a lock is handed on.
 
 use diesel::r2d2::Pool;
 use diesel_named_lock::pool::NamedLockPool;
@@ -7,7 +7,7 @@ use testkit::{interrupting::InterruptingProxy, world::*};
 use crate::line::*;
 
 #[test]
-fn a_lock_is_handed_on_however_often_the_question_is_interrupted() {
+fn a_lock_is_handed_on_however_often_the_query_is_interrupted() {
     for times in [1, 2, 4, 5, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
@@ -27,7 +27,7 @@ fn a_lock_is_handed_on_however_often_the_question_is_interrupted() {
 }
 
 #[test]
-fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_question_is_interrupted() {
+fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_query_is_interrupted() {
     for times in [1, 4, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted_group"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();

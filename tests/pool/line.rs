@@ -97,7 +97,7 @@ struct Status {
 }
 
 /// How many statements this session has sent, with this one.
-fn questions(conn: &mut Conn) -> i64 {
+fn queries(conn: &mut Conn) -> i64 {
     let row: Status = sql_query("SHOW SESSION STATUS LIKE 'Questions'").get_result(conn).unwrap();
     row.value.parse().unwrap()
 }
@@ -106,7 +106,7 @@ fn questions(conn: &mut Conn) -> i64 {
 /// threads in between do nothing.
 pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, apart: usize) -> Vec<i64> {
     warm_up(locks, name);
-    let look = |conn: &mut Conn| (id(conn), questions(conn));
+    let look = |conn: &mut Conn| (id(conn), queries(conn));
     let other = |conn: &mut Conn, number: usize| (number % apart == apart - 1).then(|| look(conn));
     let (first, others) = in_line(locks, name, hand_offs, look, other);
     let (session, mut asked) = first.unwrap();
@@ -115,10 +115,10 @@ pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize
         let (before, after) = (look(&mut conn), look(&mut conn));
         after.1 - before.1
     };
-    let between = |(other_session, questions): (u64, i64)| {
+    let between = |(other_session, queries): (u64, i64)| {
         assert_eq!(other_session, session);
-        let between = questions - asked - of_a_look;
-        asked = questions;
+        let between = queries - asked - of_a_look;
+        asked = queries;
         between
     };
     let between = others.into_iter().filter_map(Result::unwrap).map(between).collect();

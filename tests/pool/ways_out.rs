@@ -133,7 +133,7 @@ fn what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_po
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
-/// One of Diesel's (`Instrumentation`), which the question whether the lock is still held calls, too.
+/// One of Diesel's (`Instrumentation`), which the query whether the lock is still held calls, too.
 #[test]
 fn after_a_hook_that_panics_at_the_hand_off_the_next_one_is_served() {
     for persistent in [false, true] {

@@ -174,7 +174,7 @@ fn a_pool_of_the_home_that_other_code_has_filled_is_waited_for() {
     let (mut taken, start) = ([(); 8].map(|()| pools[0].get().unwrap()), Instant::now());
     let home = port(&mut taken[0]);
     let section = thread::spawn(move || quorum.run(&unheld_lock(), |conn| Outcome::Ok(port(conn))));
-    wait_until("the time for an answer to pass", || start.elapsed() > ANSWER_WITHIN);
+    wait_until("the response time limit to pass", || start.elapsed() > ANSWER_WITHIN);
     drop(taken);
     assert_eq!(section.join().unwrap().unwrap(), home);
 }

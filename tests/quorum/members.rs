@@ -69,7 +69,7 @@ fn a_connection_that_was_forgotten_on_the_way_costs_no_home() {
 
     let (proxy, [_, b, c]) = (Proxy::to(&servers()[0]), urls(servers()));
     let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("forgotten"));
-    // Two questions about the session, of which the first is in vain, take a third of the limit.
+    // Two queries about the session, of which the first is in vain, take a third of the limit.
     let quorum = nodes_of(&pools).answer_within(LIMIT / 6).build().unwrap();
     let forgotten = pools[0].get().expect("a connection");
     proxy.silence();

@@ -20,7 +20,7 @@ type Outcome<T = ()> = Result<T, QuorumError>;
 /// Nothing listens there.
 const REFUSING: &str = "root@127.0.0.1:1/test";
 
-/// So long a time for an answer that the clock tells whether a node was waited for: a section over healthy nodes takes less, also on a busy
+/// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes less, also on a busy
 /// machine.
 const NOTICEABLE: Duration = Duration::from_secs(12);
 
@@ -35,7 +35,7 @@ fn one_node_that_refuses_connections_is_done_without() {
     // Now it is known to be down, and costs nothing.
     let start = Instant::now();
     quorum.run(&lock(&name), |_| Outcome::Ok(())).unwrap();
-    // Its pool is asked for nine tenths of that time.
+    // Its pool gets nine tenths of that time.
     assert!(start.elapsed() < NOTICEABLE * 3 / 4, "it was asked again");
     assert_free(servers(), &name);
 }
@@ -87,7 +87,7 @@ fn with_silent_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
 }
 
 #[test]
-fn a_node_that_is_silent_costs_one_section_its_time_for_an_answer_and_the_next_ones_nothing() {
+fn a_node_that_is_silent_costs_one_section_its_response_time_limit_and_the_next_ones_nothing() {
     with_silent_b(|quorum, proxy, name| {
         proxy.silence();
         let start = Instant::now();
@@ -118,7 +118,7 @@ fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
     let proxy = Proxy::to(&servers()[0]);
     let [_, b, c] = urls(servers());
     let pools = [proxy.url(), b, c].map(pool_to);
-    // One is for the section, and one for the look whether the node still answers.
+    // One is for the section, and one for the look whether the node still responds.
     let mut conns = [(), ()].map(|()| pools[0].get().expect("a connection"));
     let sessions = conns.each_mut().map(id);
     drop(conns);
@@ -264,7 +264,7 @@ fn a_section_that_does_not_wait_runs_although_a_node_goes_silent_and_blames_no_o
 }
 
 #[test]
-fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_answers_others() {
+fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_responds_to_others() {
     /// Three times that, until another look follows one that hangs. On a busy machine, a healthy node may be late.
     const SHORT: Duration = Duration::from_secs(2);
 
@@ -282,11 +282,11 @@ fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_answers_othe
 
 /// A firewall that forgets connections lets new ones through: without a bound, each section would leave one more thread behind.
 #[test]
-fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_answers() {
+fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses() {
     let (b, c) = (Proxy::to(&servers()[1]), Proxy::to(&servers()[2]));
     let pool = |url| Pool::builder().max_size(40).min_idle(Some(0)).build_unchecked(Manager::new(url));
     let pools = [servers()[0].url(), b.url(), c.url()].map(pool);
-    // Of 64 healthy answers, none may be late.
+    // Of 64 healthy responses, none may be late.
     let quorum = nodes_of(&pools).answer_within(NOTICEABLE).build().unwrap();
     let name = fresh("waited_for");
     let guards: Vec<_> = (0..32).map(|each| quorum.acquire(&lock(&format!("{name}_{each}"))).unwrap()).collect();
@@ -295,7 +295,7 @@ fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_answers()
     // So that it needs the node.
     drop(c);
     let run = || quorum.run(&lock(&name).timeout(Duration::from_millis(100)), |_| Outcome::Ok(()));
-    wait_until("the node to answer others", || {
+    wait_until("the node to respond to others", || {
         let error = run().expect_err("no thread of that section waits for the node").to_string();
         error.contains("32 earlier requests still hang")
     });

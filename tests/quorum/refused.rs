@@ -47,7 +47,7 @@ fn a_home_that_is_no_node_is_refused() {
 }
 
 #[test]
-fn no_time_for_an_answer_is_refused() {
+fn a_response_time_limit_of_zero_is_refused() {
     for time in [Duration::ZERO, Duration::from_micros(999), Duration::from_secs(3601)] {
         assert_refused(of(&["a", "b", "c"]).answer_within(time), &InvalidQuorum::AnswerWithin(time));
     }

@@ -180,7 +180,7 @@ fn a_pool_without_a_free_connection_is_told_from_a_server_that_is_down() {
     let of = |within| nodes_of(&pools).answer_within(within).build().unwrap();
     let guard = of(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
     let (second, mut told) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
-    // There is a tenth of the time for an answer to say so. On a busy machine, that may take longer, and a node is told as silent.
+    // There is a tenth of the response time limit to say so. On a busy machine, that may take longer, and a node is told as silent.
     wait_until("all nodes to be told as without a connection", || {
         let quorum = of(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
@@ -200,7 +200,7 @@ fn a_node_whose_pool_has_no_other_connection_is_not_taken_for_silent_while_a_sec
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
     let name = fresh("only_one");
     let _first = hold_the_first(servers(), &name);
-    // Five looks at the node. On a busy machine, a tenth of the time for an answer may be too short to find the pool in use.
+    // Five looks at the node. On a busy machine, a tenth of the response time limit may be too short to find the pool in use.
     wait_until("a section to wait for all of its time", || {
         let quorum = nodes_of(&pools).answer_within(Duration::from_secs(1)).build().unwrap();
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(6)), |_| Outcome::Ok(()));
@@ -259,7 +259,7 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 fn a_closure_may_leave_its_connection_alone_for_almost_as_long_as_the_idle_limit() {
     let (quorum, name, limit) = (quorum(), fresh("alone"), Duration::from_secs(15));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
-    // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is asked again.
+    // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is queried again.
     guard.with_conn(|_| thread::sleep(limit * 7 / 10)).unwrap();
     // Past the limit.
     thread::sleep(limit * 4 / 10);

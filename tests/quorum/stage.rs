@@ -18,7 +18,7 @@ use testkit::{
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes answer within it.
+/// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes respond within it.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
 pub type TestQuorum = Quorum<Manager>;

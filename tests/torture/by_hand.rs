@@ -26,9 +26,9 @@ use crate::{
 const PAUSE: &str = ", SLEEP(0.0005)";
 
 #[derive(QueryableByName)]
-struct Answer {
+struct Response {
     #[diesel(sql_type = Nullable<BigInt>)]
-    answer: Option<i64>,
+    response: Option<i64>,
 }
 
 pub fn section(locking: Locking, conn: &mut Conn, order: &Order, work: &mut Work<'_>) -> Verdict {
@@ -93,10 +93,10 @@ pub fn acquire_all(locking: Locking, conn: &mut Conn, names: &[String], timeout:
 
 /// Whether it is held then.
 pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> bool {
-    let answer = ask_for_lock(locking, conn, name, timeout);
-    let is_held = matches!(answer, Ok(Some(1))) || locking == Locking::AnswersIgnored;
+    let response = ask_for_lock(locking, conn, name, timeout);
+    let is_held = matches!(response, Ok(Some(1))) || locking == Locking::ResponsesIgnored;
     // An error says nothing of whether it is.
-    if !is_held && !matches!(answer, Ok(Some(0))) && locking != Locking::ErrorsTakenForNotHeld {
+    if !is_held && !matches!(response, Ok(Some(0))) && locking != Locking::ErrorsTakenForNotHeld {
         release(locking, conn, &[name]);
     }
     is_held
@@ -109,9 +109,9 @@ fn ask_for_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
     let pause = if locking == Locking::ErrorsTakenForNotHeld { PAUSE } else { "" };
     // No time limit is what a limit of 0 means.
     let query = format!(
-        "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {longer}) AS answer{pause}"
+        "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {longer}) AS response{pause}"
     );
-    Ok(sql_query(query).bind::<Text, _>(name).get_result::<Answer>(conn)?.answer)
+    Ok(sql_query(query).bind::<Text, _>(name).get_result::<Response>(conn)?.response)
 }
 
 /// Whether all were held. Here, too, an error says nothing.
@@ -119,12 +119,12 @@ pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> 
     let mut held = true;
     for name in names.iter().rev() {
         let pause = if locking == Locking::KilledWhenInterrupted { PAUSE } else { "" };
-        let query = sql_query(format!("SELECT RELEASE_LOCK(?) AS answer{pause}")).bind::<Text, _>(name.as_ref());
-        let answer = query.get_result::<Answer>(conn).map(|row| row.answer);
-        if answer.is_err() && locking == Locking::KilledWhenInterrupted {
+        let query = sql_query(format!("SELECT RELEASE_LOCK(?) AS response{pause}")).bind::<Text, _>(name.as_ref());
+        let response = query.get_result::<Response>(conn).map(|row| row.response);
+        if response.is_err() && locking == Locking::KilledWhenInterrupted {
             let _ = conn.batch_execute("KILL CONNECTION_ID()");
         }
-        held &= locking == Locking::AnswersIgnored || !matches!(answer, Ok(Some(0) | None));
+        held &= locking == Locking::ResponsesIgnored || !matches!(response, Ok(Some(0) | None));
     }
     held
 }

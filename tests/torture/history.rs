@@ -64,7 +64,7 @@ impl Outcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     pub section: SectionId,
-    /// The session it ran on; `None` if that could not be asked.
+    /// The session it ran on; `None` if that could not be queried.
     pub connection: Option<u64>,
     /// It came with its turn in the queue of the process.
     pub in_turn: bool,

@@ -45,7 +45,7 @@ pub fn lead(orders: &Orders, thread: u8, control: &Control, watch: &Watch) {
     let url = orders.url.clone();
     let connect = move || manager::connect(&url).map(|(conn, _)| conn);
     let election = LeaderElection::new(LEADER, connect).expect("a valid name").longest_pause(Duration::from_millis(50));
-    // A leader steps down after a silence of two thirds of it, which a very busy machine may take for an answer.
+    // A leader steps down after a silence of two thirds of it, which a very busy machine may take for a response.
     let election = election.idle_limit(Duration::from_secs(60));
     let mut desk = Desk { url: &orders.url, conn: None };
     for number in 1.. {

@@ -33,10 +33,10 @@ pub enum Locking {
     ReleasedBeforeCommit,
     /// After an error, of the acquire or of the release, nothing is released.
     ErrorsTakenForNotHeld,
-    /// A release that is interrupted once is not asked for again: the session is killed.
+    /// A release that is interrupted once is not requested again: the session is killed.
     KilledWhenInterrupted,
-    /// What the server answers to `GET_LOCK` is not looked at.
-    AnswersIgnored,
+    /// What the server returns for `GET_LOCK` is not looked at.
+    ResponsesIgnored,
     /// There is one slot more than there are permits.
     OnePermitTooMany,
     /// Who gets no permit in time leaves the turnstile closed behind itself.

@@ -10,7 +10,7 @@ use diesel::{
 
 use crate::{
     locking::Conn,
-    manager::until_answered,
+    manager::until_responded,
     message::Message,
     performer::Performer,
     subject::{all_locks, kind},
@@ -26,10 +26,10 @@ pub struct Look {
     pub held: String,
 }
 
-/// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be asked. The section
+/// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be queried. The section
 /// will notice.
 pub fn look_at(conn: &mut Conn, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
-    judge(until_answered(|| sql_query(query()).get_result(conn)), kinds, performer)
+    judge(until_responded(|| sql_query(query()).get_result(conn)), kinds, performer)
 }
 
 pub fn query() -> String {

@@ -96,7 +96,7 @@ fn main() -> ExitCode {
             Locking::KilledWhenInterrupted,
             Kind::HealthyKilled,
         ),
-        wrong("checker_finds_ignored_answers", Locking::AnswersIgnored, Kind::Overlap),
+        wrong("checker_finds_ignored_responses", Locking::ResponsesIgnored, Kind::Overlap),
         wrong("checker_finds_one_permit_too_many", Locking::OnePermitTooMany, Kind::Overlap),
         wrong("checker_finds_a_turnstile_that_is_kept", Locking::TurnstileKept, Kind::Leak),
         wrong("checker_finds_an_exclusive_section_beside_a_shared_one", Locking::ExclusiveBesideShared, Kind::Overlap),

@@ -12,13 +12,13 @@ use libtest_mimic::Trial;
 use crate::{
     history::{Closed, GivenUp, Killed},
     look::holds_any,
-    manager::{PING, until_answered},
+    manager::{PING, until_responded},
     message::Message,
     subject::all_locks,
     tasks::dropping::give_up,
 };
 
-/// As many attempts as this crate makes at a question. After so many, it was not answered.
+/// As many attempts as this crate makes at a query. After so many, it was not responded.
 const ATTEMPTS: usize = 20;
 
 /// So many statements are remembered, and so many of them told.
@@ -74,7 +74,7 @@ impl What {
         }
     }
 
-    fn is_question(self) -> bool {
+    fn is_query(self) -> bool {
         matches!(self, Self::WhoHolds | Self::WhoAmI | Self::Diagnostics)
     }
 }
@@ -100,8 +100,8 @@ impl Witness {
     /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was interrupted: deadpool drops it
     /// then.
     fn is_tested(&self) -> bool {
-        let is_answered = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
-        self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !is_answered(sent))
+        let is_responded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
+        self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !is_responded(sent))
     }
 
     /// Whether a statement is in flight, or is about to be repeated: after a failure, or after a look for a free slot.
@@ -112,20 +112,20 @@ impl Witness {
         })
     }
 
-    /// Whether an acquire had no clear answer, and the lock is held: nobody can tell whether an outer section acquired it.
+    /// Whether an acquire had no clear response, and the lock is held: nobody can tell whether an outer section acquired it.
     ///
-    /// If the first statement for a permit had a clear answer, it is known what was held before, so the later ones leave no doubt.
+    /// If the first statement for a permit had a clear response, it is known what was held before, so the later ones leave no doubt.
     ///
-    /// The statements show that the question was answered: one that was not is asked again, up to the bound.
+    /// The statements show that the query got a response: one that was not is asked again, up to the bound.
     fn was_in_doubt(&self) -> bool {
-        let mut sent = self.sent.iter().rev().skip_while(|sent| sent.what.is_question());
+        let mut sent = self.sent.iter().rev().skip_while(|sent| sent.what.is_query());
         let Some(Sent { what: What::GetLock | What::Enter, text, .. }) = sent.next() else { return false };
         if sent.next().is_some_and(|before| before.what == What::Enter) {
             return false;
         }
         let last = self.sent.back().map(|sent| sent.what);
         let in_a_row = self.sent.iter().rev().take_while(|sent| Some(sent.what) == last).count();
-        last.is_some_and(What::is_question) && in_a_row < ATTEMPTS && self.holds(text)
+        last.is_some_and(What::is_query) && in_a_row < ATTEMPTS && self.holds(text)
     }
 
     /// Whether another session sees that this one holds a lock that it has asked for.
@@ -133,7 +133,7 @@ impl Witness {
         let is_asked_for =
             |name: &&str| get_lock.contains(*name) || get_lock.contains(&format!("{:?}", name.as_bytes()));
         // On a connection of its own each time, which the tormentor may interrupt, too.
-        let held = until_answered(|| {
+        let held = until_responded(|| {
             let broken = |error: ConnectionError| Error::QueryBuilderError(error.into());
             let mut conn = MysqlConnection::establish(&self.url).map_err(broken)?;
             holds_any(&mut conn, self.connection, all_locks().filter(is_asked_for))

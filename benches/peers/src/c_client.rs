@@ -53,12 +53,12 @@ impl Connection {
         }
     }
 
-    /// Prepares a question whose answer is one row of so many numbers.
+    /// Prepares a query whose response is one row of so many numbers.
     pub fn prepare<const COLUMNS: usize>(&self, sql: &CStr, parameters: &[Parameter]) -> Statement<COLUMNS> {
         // Leaked: the C library keeps pointers to it for as long as the statement lives, which is to the end.
-        let answer: &'static [Column; COLUMNS] = Box::leak(Box::new(std::array::from_fn(|_| Column::default())));
+        let response: &'static [Column; COLUMNS] = Box::leak(Box::new(std::array::from_fn(|_| Column::default())));
         let mut parameters: Vec<_> = parameters.iter().map(Parameter::bind).collect();
-        let mut results = answer.each_ref().map(Column::bind);
+        let mut results = response.each_ref().map(Column::bind);
 
         // SAFETY: the handle is this connection's, which is never closed. Both bind calls copy the structures, as many
         // as the statement has parameters and columns (checked); the buffers in them are static. The library only reads
@@ -74,7 +74,7 @@ impl Connection {
             assert_eq!(ffi::mysql_stmt_field_count(statement) as usize, COLUMNS, "columns of {sql:?}");
             check(statement, ffi::mysql_stmt_bind_param(statement, parameters.as_mut_ptr()) == ffi::FALSE);
             check(statement, ffi::mysql_stmt_bind_result(statement, results.as_mut_ptr()) == ffi::FALSE);
-            Statement { statement, answer }
+            Statement { statement, response }
         }
     }
 }
@@ -115,11 +115,11 @@ impl Column {
 /// A prepared statement with its buffers, never closed.
 pub struct Statement<const COLUMNS: usize> {
     statement: *mut ffi::MYSQL_STMT,
-    answer: &'static [Column; COLUMNS],
+    response: &'static [Column; COLUMNS],
 }
 
 impl<const COLUMNS: usize> Statement<COLUMNS> {
-    /// Executes it and fetches the answer.
+    /// Executes it and fetches the response.
     pub fn ask(&mut self) -> [Option<i64>; COLUMNS] {
         // SAFETY: the statement and its connection are never closed, its buffers are static. Both are this thread's
         // only, since a raw pointer is not `Send`.
@@ -129,7 +129,7 @@ impl<const COLUMNS: usize> Statement<COLUMNS> {
             check(self.statement, ffi::mysql_stmt_fetch(self.statement) == 0);
             check(self.statement, ffi::mysql_stmt_free_result(self.statement) == ffi::FALSE);
         }
-        self.answer.each_ref().map(Column::get)
+        self.response.each_ref().map(Column::get)
     }
 }
 

@@ -69,28 +69,28 @@ fn reused_named_lock(url: &str) -> Contender {
 }
 
 #[derive(QueryableByName)]
-struct Answer {
+struct Response {
     #[diesel(sql_type = Nullable<Integer>)]
-    answer: Option<i32>,
+    response: Option<i32>,
 }
 
-/// As an application writes it, with both answers read, as it should.
+/// As an application writes it, with both responses read, as it should.
 fn by_hand(url: &str) -> Contender {
     let mut conn = connect(url);
     Contender::new("sql_query by hand", move || {
-        let acquired: Answer = sql_query("SELECT GET_LOCK(?, ?) AS answer")
+        let acquired: Response = sql_query("SELECT GET_LOCK(?, ?) AS response")
             .bind::<Text, _>(NAME)
             .bind::<Integer, _>(TIMEOUT)
             .get_result(&mut conn)
             .unwrap();
-        assert_eq!(acquired.answer, Some(1));
-        let released: Answer =
-            sql_query("SELECT RELEASE_LOCK(?) AS answer").bind::<Text, _>(NAME).get_result(&mut conn).unwrap();
-        assert_eq!(released.answer, Some(1));
+        assert_eq!(acquired.response, Some(1));
+        let released: Response =
+            sql_query("SELECT RELEASE_LOCK(?) AS response").bind::<Text, _>(NAME).get_result(&mut conn).unwrap();
+        assert_eq!(released.response, Some(1));
     })
 }
 
-/// Nobody gets an answer from the server with less. With nothing asked that makes a section safe.
+/// Nobody gets a response from the server with less. With nothing asked that makes a section safe.
 fn c_client(url: &str) -> Contender {
     let conn = c_client::Connection::establish(url);
     let mut acquire = conn.prepare(c"SELECT GET_LOCK(?, ?)", &[Parameter::Text(NAME), Parameter::Seconds(&SECONDS)]);

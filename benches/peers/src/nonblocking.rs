@@ -62,16 +62,16 @@ fn typed(socket: &str) -> Contender {
 }
 
 #[derive(QueryableByName)]
-struct Answer {
+struct Response {
     #[diesel(sql_type = Nullable<Integer>)]
-    answer: Option<i32>,
+    response: Option<i32>,
 }
 
 fn by_hand(socket: &str) -> Contender {
     contender("async: sql_query by hand", socket, async |conn| {
-        let acquire = sql_query("SELECT GET_LOCK(?, ?) AS answer").bind::<Text, _>(NAME).bind::<Integer, _>(TIMEOUT);
-        assert_eq!(acquire.get_result::<Answer>(conn).await.expect("an answer").answer, Some(1));
-        let release = sql_query("SELECT RELEASE_LOCK(?) AS answer").bind::<Text, _>(NAME);
-        assert_eq!(release.get_result::<Answer>(conn).await.expect("an answer").answer, Some(1));
+        let acquire = sql_query("SELECT GET_LOCK(?, ?) AS response").bind::<Text, _>(NAME).bind::<Integer, _>(TIMEOUT);
+        assert_eq!(acquire.get_result::<Response>(conn).await.expect("a response").response, Some(1));
+        let release = sql_query("SELECT RELEASE_LOCK(?) AS response").bind::<Text, _>(NAME);
+        assert_eq!(release.get_result::<Response>(conn).await.expect("a response").response, Some(1));
     })
 }

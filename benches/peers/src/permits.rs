@@ -106,7 +106,7 @@ fn counted(conn: &mut MysqlConnection) {
             QueryResult::Ok(held < PERMITS as i32)
         })
     };
-    while !acquire(conn).expect("an answer") {
+    while !acquire(conn).expect("a response") {
         thread::sleep(POLL);
     }
     work();

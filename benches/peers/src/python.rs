@@ -20,14 +20,14 @@ pub fn contender(peer: &str, batch: u64, socket: &str) -> Contender {
         .stdout(Stdio::piped())
         .spawn()
         .expect("Python");
-    let mut questions = child.stdin.take().expect("a pipe");
-    let mut answers = BufReader::new(child.stdout.take().expect("a pipe")).lines();
-    let mut answer = move || answers.next().expect("an answer (Python has ended)").expect("a line");
+    let mut queries = child.stdin.take().expect("a pipe");
+    let mut responses = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+    let mut response = move || responses.next().expect("a response (Python has ended)").expect("a line");
 
-    let title = answer().leak();
+    let title = response().leak();
     let sections = move |count| {
-        writeln!(questions, "{count}").expect("Python to listen");
-        Duration::from_nanos(answer().parse().expect("nanoseconds"))
+        writeln!(queries, "{count}").expect("Python to listen");
+        Duration::from_nanos(response().parse().expect("nanoseconds"))
     };
     Contender { title, batch, sections: Box::new(sections) }
 }

@@ -29,7 +29,7 @@ pub async fn break_lock(options: &Break) -> Result<u8, Failure> {
         if !agrees(&found)? {
             return nothing_done("nothing was done");
         }
-        // The answer may have taken longer than a session may be idle.
+        // The confirmation may have taken longer than a session may be idle.
         conn = address.connect().await?;
     }
     // Nobody else: the lock may have passed on.
@@ -48,13 +48,13 @@ fn nothing_done(why: &str) -> Result<u8, Failure> {
 fn agrees(holder: &SessionInfo) -> Result<bool, Failure> {
     let holder = one_line(&holder.to_string());
     let mut terminal = io::stderr();
-    let mut answer = String::new();
+    let mut response = String::new();
     write!(
         terminal,
         "held by {holder}\nKill that session? Its program keeps running, and may overlap with the next holder. [y/N] "
     )
     .and_then(|()| terminal.flush())
-    .and_then(|()| io::stdin().read_line(&mut answer))
+    .and_then(|()| io::stdin().read_line(&mut response))
     .map_err(|error| Failure::usage(format!("could not read the confirmation: {error}")))?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+    Ok(["y", "yes"].contains(&response.trim().to_lowercase().as_str()))
 }

@@ -4,7 +4,7 @@
 use rustix::process::WaitStatus;
 
 pub const OK: u8 = 0;
-/// The answer is no: nobody holds the lock, or it was not to be broken.
+/// Nobody holds the lock, or its holder was not killed.
 pub const NO: u8 = 1;
 /// `EX_USAGE`.
 pub const USAGE: u8 = 64;

@@ -26,7 +26,7 @@ impl Failure {
         Self::unavailable(format!("the connection to the server broke while waiting for `{name}`: nothing has run"))
     }
 
-    pub fn no_answer() -> Self {
+    pub fn no_response() -> Self {
         Self::unavailable("the server does not respond: it is unreachable or overloaded, or a table is locked")
     }
 

@@ -30,8 +30,8 @@ pub async fn quorum(options: &Quorum) -> Result<u8, Failure> {
         nodes.iter().map(|node| tokio::spawn(ask(options.name.clone(), node.address.clone()))).collect();
     let (mut said, mut conns) = (Vec::new(), Vec::new());
     for (node, asked) in nodes.iter().zip(asked) {
-        let (conn, answer) = asked.await.unwrap_or_else(|error| (None, Said::Nothing(error.to_string())));
-        said.push(answer);
+        let (conn, response) = asked.await.unwrap_or_else(|error| (None, Said::Nothing(error.to_string())));
+        said.push(response);
         conns.extend(conn.map(|conn| (&*node.name, conn)));
     }
     refuse_same_server(conns).await?;
@@ -60,7 +60,7 @@ async fn ask(name: LockName, address: Address) -> (Option<AsyncMysqlConnection>,
 }
 
 /// Two addresses may be of one server, which would count twice. It is the same if a lock that one has acquired is seen by the other. One that
-/// does not answer any more is not asked again: it has said who holds the lock.
+/// does not respond any more is not asked again: it has said who holds the lock.
 async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Result<(), Failure> {
     // No other run has these names.
     let run = RandomState::new().build_hasher().finish();

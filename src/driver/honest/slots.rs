@@ -3,7 +3,7 @@
 use super::{scripted, *};
 use crate::{
     name::slots::Slots,
-    statement::slots::{Answer, CountHeld, Enter, Entered, FirstHeld, IsAnyFree, TakeSlot},
+    statement::slots::{CountHeld, Enter, Entered, FirstHeld, IsAnyFree, Response, TakeSlot},
 };
 
 fn is_held_by_own(server: &Server, name: &LockName) -> bool {
@@ -11,68 +11,68 @@ fn is_held_by_own(server: &Server, name: &LockName) -> bool {
 }
 
 fn enter(server: &mut Server, slots: &Slots, is_last: bool) -> Entered {
-    let answer = if slots.all().iter().any(|name| is_held_by_own(server, name)) {
-        Answer::HeldBefore
-    } else if get_lock_for(server, OWN, slots.turnstile()) == acquire::Answer::Busy {
-        Answer::Busy
+    let response = if slots.all().iter().any(|name| is_held_by_own(server, name)) {
+        Response::HeldBefore
+    } else if get_lock_for(server, OWN, slots.turnstile()) == acquire::Response::Busy {
+        Response::Busy
     } else {
         take_slot(server, slots, 0..slots.slots().len(), is_last)
     };
-    Entered { answer, session: OWN, beyond: None }
+    Entered { response, session: OWN, beyond: None }
 }
 
-fn take_slot(server: &mut Server, slots: &Slots, mut tried: impl Iterator<Item = usize>, is_last: bool) -> Answer {
-    let granted = acquire::Answer::Granted(OWN);
+fn take_slot(server: &mut Server, slots: &Slots, mut tried: impl Iterator<Item = usize>, is_last: bool) -> Response {
+    let granted = acquire::Response::Granted(OWN);
     let slot = tried.find(|&slot| get_lock_for(server, OWN, &slots.slots()[slot]) == granted);
     if slot.is_some() && is_last {
         release_for(server, OWN.get(), slots.turnstile());
     }
-    slot.map_or(Answer::Full, Answer::Slot)
+    slot.map_or(Response::Full, Response::Slot)
 }
 
-fn answers(tried: &[usize]) -> impl Iterator<Item = Answer> + use<'_> {
-    let others = [Answer::Full, Answer::Busy, Answer::HeldBefore, Answer::UnderPseudoId, Answer::Unclear];
-    tried.iter().take(2).copied().map(Answer::Slot).chain(others)
+fn responses(tried: &[usize]) -> impl Iterator<Item = Response> + use<'_> {
+    let others = [Response::Full, Response::Busy, Response::HeldBefore, Response::UnderPseudoId, Response::Unclear];
+    tried.iter().take(2).copied().map(Response::Slot).chain(others)
 }
 
 fn entered(slots: &Slots) -> Vec<Entered> {
     let tried: Vec<_> = (0..slots.slots().len()).collect();
-    let lies = answers(&tried).map(|answer| Entered { answer, session: OWN, beyond: None });
-    lies.chain([Entered { answer: Answer::Slot(0), session: OTHER, beyond: Some(OTHER) }]).collect()
+    let lies = responses(&tried).map(|response| Entered { response, session: OWN, beyond: None });
+    lies.chain([Entered { response: Response::Slot(0), session: OTHER, beyond: Some(OTHER) }]).collect()
 }
 
-fn taken(others: &[usize]) -> Vec<(Answer, ConnectionId)> {
-    let elsewhere = [(Answer::Slot(others[0]), OTHER), (Answer::SlotOnly(others[0]), OTHER)];
-    answers(others).chain([Answer::SlotOnly(others[0])]).map(|answer| (answer, OWN)).chain(elsewhere).collect()
+fn taken(others: &[usize]) -> Vec<(Response, ConnectionId)> {
+    let elsewhere = [(Response::Slot(others[0]), OTHER), (Response::SlotOnly(others[0]), OTHER)];
+    responses(others).chain([Response::SlotOnly(others[0])]).map(|response| (response, OWN)).chain(elsewhere).collect()
 }
 
-fn each(names: &[LockName], answer: Option<acquire::Answer>) -> Vec<Said> {
-    names.iter().map(|name| Said::GetLock(name.to_string(), answer)).collect()
+fn each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Said> {
+    names.iter().map(|name| Said::GetLock(name.to_string(), response)).collect()
 }
 
 /// Whatever the session holds afterwards, it did not hold before.
 fn none_held_before(names: &[LockName]) -> impl Iterator<Item = Said> + use<'_> {
-    let free = Some(Holding { asker: OWN, holder: None, in_transaction: Some(false) });
+    let free = Some(Holding { own_session: OWN, holder: None, in_transaction: Some(false) });
     names.iter().map(move |name| Said::WhoHolds(name.to_string(), free))
 }
 
 fn said_of_slot(slots: &Slots, slot: usize, session: ConnectionId, is_last: bool) -> Vec<Said> {
-    let granted = Said::GetLock(slots.slots()[slot].to_string(), Some(acquire::Answer::Granted(session)));
-    let released = Said::Release(slots.turnstile().to_string(), Some(release::Answer::Released));
+    let granted = Said::GetLock(slots.slots()[slot].to_string(), Some(acquire::Response::Granted(session)));
+    let released = Said::Release(slots.turnstile().to_string(), Some(release::Response::Released));
     [granted].into_iter().chain(is_last.then_some(released)).collect()
 }
 
 fn said_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> Vec<Said> {
-    use acquire::Answer::{Busy, Granted, GrantedUnderPseudoId, HeldBefore, Unclear};
-    let Some(Entered { answer, session, .. }) = entered else { return each(slots.all(), None) };
-    let at_turnstile = |answer| Said::GetLock(slots.turnstile().to_string(), Some(answer));
-    let acquired = match answer {
-        Answer::SlotOnly(_) | Answer::Unclear => return each(slots.all(), Some(Unclear)),
-        Answer::HeldBefore => return each(slots.all(), Some(HeldBefore(*session))),
-        Answer::UnderPseudoId => return vec![at_turnstile(GrantedUnderPseudoId)],
-        Answer::Busy => vec![at_turnstile(Busy)],
-        Answer::Full => vec![at_turnstile(Granted(*session))],
-        Answer::Slot(slot) => {
+    use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore, Unclear};
+    let Some(Entered { response, session, .. }) = entered else { return each(slots.all(), None) };
+    let at_turnstile = |response| Said::GetLock(slots.turnstile().to_string(), Some(response));
+    let acquired = match response {
+        Response::SlotOnly(_) | Response::Unclear => return each(slots.all(), Some(Unclear)),
+        Response::HeldBefore => return each(slots.all(), Some(HeldBefore(*session))),
+        Response::UnderPseudoId => return vec![at_turnstile(GrantedUnderPseudoId)],
+        Response::Busy => vec![at_turnstile(Busy)],
+        Response::Full => vec![at_turnstile(Granted(*session))],
+        Response::Slot(slot) => {
             let passed = [at_turnstile(Granted(*session))];
             passed.into_iter().chain(said_of_slot(slots, *slot, *session, is_last)).collect()
         }
@@ -80,28 +80,28 @@ fn said_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> 
     none_held_before(slots.all()).chain(acquired).collect()
 }
 
-fn said_of_taking(question: &TakeSlot<'_>, answer: Option<&(Answer, ConnectionId)>) -> Vec<Said> {
-    let others: Vec<_> = question.others.iter().map(|&slot| question.slots.slots()[slot].clone()).collect();
-    match answer {
+fn said_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, ConnectionId)>) -> Vec<Said> {
+    let others: Vec<_> = query.others.iter().map(|&slot| query.slots.slots()[slot].clone()).collect();
+    match response {
         None => each(&others, None),
-        Some((Answer::Slot(slot), session)) => said_of_slot(question.slots, *slot, *session, question.is_last),
-        Some((Answer::SlotOnly(slot), session)) => said_of_slot(question.slots, *slot, *session, false),
-        Some((Answer::Full, _)) => each(&others, Some(acquire::Answer::Busy)),
-        Some(_) => each(&others, Some(acquire::Answer::Unclear)),
+        Some((Response::Slot(slot), session)) => said_of_slot(query.slots, *slot, *session, query.is_last),
+        Some((Response::SlotOnly(slot), session)) => said_of_slot(query.slots, *slot, *session, false),
+        Some((Response::Full, _)) => each(&others, Some(acquire::Response::Busy)),
+        Some(_) => each(&others, Some(acquire::Response::Unclear)),
     }
 }
 
 /// Those behind the first one are not known.
-fn said_of_first_held(question: &FirstHeld<'_>, answer: Option<&Option<usize>>) -> Vec<Said> {
-    let asker = ConnectionId::from(question.session);
-    let known = answer.map_or(0, |held| held.map_or(question.names.len(), |held| held + 1));
+fn said_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -> Vec<Said> {
+    let own_session = ConnectionId::from(query.session);
+    let known = response.map_or(0, |held| held.map_or(query.names.len(), |held| held + 1));
     let holding = |index| {
-        answer.map(|held| {
-            let holder = (*held == Some(index)).then_some(asker);
-            Holding { asker, holder, in_transaction: Some(false) }
+        response.map(|held| {
+            let holder = (*held == Some(index)).then_some(own_session);
+            Holding { own_session, holder, in_transaction: Some(false) }
         })
     };
-    let names = question.names[..known].iter().enumerate();
+    let names = query.names[..known].iter().enumerate();
     names.map(|(index, name)| Said::WhoHolds(name.to_string(), holding(index))).collect()
 }
 
@@ -114,22 +114,22 @@ impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAS
         entered(self.0).into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
     }
 
-    fn said(&self, answer: Option<&dyn Any>) -> Vec<Said> {
-        said_of_entering(self.0, answer.and_then(|answer| answer.downcast_ref()), IS_LAST)
+    fn said(&self, response: Option<&dyn Any>) -> Vec<Said> {
+        said_of_entering(self.0, response.and_then(|response| response.downcast_ref()), IS_LAST)
     }
 }
 
 scripted! {
-    TakeSlot<'_>: (self, server, answer) => {
+    TakeSlot<'_>: (self, server, response) => {
             (take_slot(server, self.slots, self.others.iter().copied(), self.is_last), OWN)
         },
-        taken(self.others), said_of_taking(self, answer);
-    FirstHeld<'_>: (self, server, answer) => self.names.iter().position(|name| is_held_by_own(server, name)),
-        vec![None, Some(0)], said_of_first_held(self, answer);
-    IsAnyFree<'_>: (self, server, _answer) => {
+        taken(self.others), said_of_taking(self, response);
+    FirstHeld<'_>: (self, server, response) => self.names.iter().position(|name| is_held_by_own(server, name)),
+        vec![None, Some(0)], said_of_first_held(self, response);
+    IsAnyFree<'_>: (self, server, _response) => {
             self.0.slots().iter().any(|name| !server.holders.contains_key(name.as_str()))
         },
         vec![true, false], [Said::Else];
-    CountHeld<'_>: (self, server, _answer) => (self.names.iter().filter(|name| is_held_by_own(server, name)).count(), OWN),
+    CountHeld<'_>: (self, server, _response) => (self.names.iter().filter(|name| is_held_by_own(server, name)).count(), OWN),
         vec![], [Said::Else];
 }

@@ -69,7 +69,7 @@ pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-/// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its answer. In debug builds, Diesel's next one would panic.
+/// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response. In debug builds, Diesel's next one would panic.
 fn was_cancelled<C: AnyConnection>(conn: &mut C) -> bool {
     // Without an open transaction or an error, Diesel calls a connection broken only for this.
     let status = mem::take(status(conn));

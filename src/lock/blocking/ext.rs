@@ -13,7 +13,7 @@ use crate::{
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},
     name::LockName,
-    section::ask::holds_lock,
+    section::queries::holds_lock,
     statement::backend::NamedLockBackend,
 };
 
@@ -41,7 +41,7 @@ use crate::{
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero asks once. `name` is a
+    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries once. `name` is a
     /// `&str`, `String`, [`LockName`] or `&LockName`. [`NamedLock::run`] says what is promised and what is not.
     ///
     /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer it, end the closure with
@@ -198,7 +198,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Asks the server whether this session holds the named lock at this moment. One round trip.
     ///
     /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the
-    /// session may be killed right after the answer.
+    /// session may be killed right after the response.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -219,7 +219,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # Errors
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns [`NamedLockError::Database`] if the
-    /// server does not answer. Then the lock is probably lost.
+    /// server does not respond. Then the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

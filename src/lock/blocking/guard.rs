@@ -140,11 +140,11 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
     ///
-    /// The lock may be lost right after the answer.
+    /// The lock may be lost right after the response.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.held_lock_mut().still_holds()
     }
@@ -176,7 +176,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the query for it.
+    /// server does not respond to the query for it.
     ///
     /// # Panics
     ///

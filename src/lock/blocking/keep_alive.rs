@@ -21,7 +21,7 @@ use crate::{
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},
     name::{LockName, names::Names},
-    section::{ask::ping, kill::kill_own},
+    section::{kill::kill_own, queries::ping},
     session::ConnectionId,
 };
 
@@ -98,10 +98,10 @@ where
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none was answered for as long as the session's `wait_timeout`. Once
+    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's `wait_timeout`. Once
     /// `true`, it stays `true`.
     ///
-    /// Answers from memory, so `false` may be one interval old.
+    /// Does no I/O, so `false` may be one interval old.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.watch.is_lost()
@@ -112,7 +112,7 @@ impl<G> WatchedGuard<G> {
         self.watch.lost(timeout)
     }
 
-    /// Returns how long ago the last answered ping was sent.
+    /// Returns how long ago the last successful ping was sent.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.watch.silent_for()
@@ -131,7 +131,7 @@ impl<G> WatchedGuard<G> {
     /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is already lost.
     /// A second callback replaces one that was not called yet.
     ///
-    /// It is not called while a ping has no answer, as on a network that goes silent. Use [`lost`](Self::lost) there. A panic of the
+    /// It is not called while a ping has no response, as on a network that goes silent. Use [`lost`](Self::lost) there. A panic of the
     /// callback is logged at `warn`. The callback may drop this value, but [`into_guard`](Self::into_guard) would wait for ever in it.
     /// Don't drop this value while you hold a mutex that the callback locks.
     pub fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {
@@ -152,7 +152,7 @@ impl<G> WatchedGuard<G> {
 
     /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
     ///
-    /// Waits for the answer to a ping that is under way. In a network partition, that lasts until the network recovers, or the
+    /// Waits for the response to a ping that is under way. In a network partition, that lasts until the network recovers, or the
     /// operating system closes the connection.
     ///
     /// # Panics

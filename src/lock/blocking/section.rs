@@ -25,11 +25,11 @@ use crate::{
     name::{LockName, names::Names},
     section::{
         acquire::Request,
-        ask::{describe_holder, held_on},
         hold::Hold,
         kill::kill_own,
         log_line::{self, TARGET},
         outcome::Section,
+        queries::{describe_holder, held_on},
     },
     session::ConnectionId,
     statement::holder::ServerIncarnation,
@@ -299,7 +299,7 @@ pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let _ = catch_unwind(AssertUnwindSafe(kill));
 }
 
-/// Whether another session holds the lock. `None`: there was no answer, or it came from another server.
+/// Whether another session holds the lock. `None`: there was no response, or it came from another server.
 pub(crate) fn is_held_by<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,

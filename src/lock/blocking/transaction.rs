@@ -8,7 +8,7 @@ use crate::{
         prepared_transaction,
         status::{self, AnyConnection},
     },
-    section::ask::{roll_back_plainly, roll_back_refused},
+    section::queries::{roll_back_plainly, roll_back_refused},
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not retry a `ROLLBACK` that `KILL QUERY` has interrupted, and

@@ -116,8 +116,8 @@ fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
     }
 }
 
-/// A connection in the middle of a section. If this value is dropped, the session is given up: no answer can be awaited, and an outstanding
-/// answer would be taken for the answer to the next statement.
+/// A connection in the middle of a section. If this value is dropped, the session is given up: no response can be awaited, and an outstanding
+/// response would be taken for the response to the next statement.
 pub(crate) struct CloseOnDrop<P: Connection> {
     /// `None` once it is disarmed.
     conn: Option<Closable<P>>,
@@ -174,7 +174,7 @@ impl<P: Connection> Drop for CloseOnDrop<P> {
     }
 }
 
-/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An outstanding answer would be
+/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An outstanding response would be
 /// taken for the next one.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
@@ -188,7 +188,7 @@ pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C
 }
 
 /// Disarms it: nothing is in flight any more.
-pub(crate) fn finished<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, answer: T) -> T {
+pub(crate) fn finished<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, response: T) -> T {
     ScopeGuard::into_inner(conn);
-    answer
+    response
 }

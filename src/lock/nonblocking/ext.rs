@@ -18,7 +18,7 @@ use crate::{
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,
-    section::ask::holds_lock,
+    section::queries::holds_lock,
     statement::backend::NamedLockBackend,
 };
 
@@ -32,7 +32,7 @@ type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero asks once. `name` is a
+    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries once. `name` is a
     /// `&str`, `String`, [`LockName`] or `&LockName`.
     ///
     /// ```no_run
@@ -123,7 +123,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Runs `compute` and pings the session in the same task, and returns what `compute` returns. For use inside the closure of a section.
     ///
     /// Pings the session at once and then every `interval`, with one round trip each. An interval below a millisecond counts as one
-    /// millisecond. `compute` must be async. What computes without awaiting belongs in `spawn_blocking`. If the session does not answer,
+    /// millisecond. `compute` must be async. What computes without awaiting belongs in `spawn_blocking`. If the session does not respond,
     /// [`Watch::is_lost`] is true from then on, and the section returns [`Lost`](NamedLockError::Lost).
     ///
     /// ```no_run
@@ -168,12 +168,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Asks the server whether this session holds the named lock at this moment. One round trip.
     ///
-    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the session may be killed right after the answer.
+    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the session may be killed right after the response.
     ///
     /// # Errors
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns [`NamedLockError::Database`] if the
-    /// server does not answer. Then the lock is probably lost.
+    /// server does not respond. Then the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -136,11 +136,11 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 
     /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
     ///
-    /// The lock may be lost right after the answer. If the future is dropped, the connection is marked broken.
+    /// The lock may be lost right after the response. If the future is dropped, the connection is marked broken.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> impl Future<Output = Result<bool, NamedLockError>> + Send {
         self.0.still_holds()
     }
@@ -154,7 +154,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the query for it.
+    /// server does not respond to the query for it.
     ///
     /// # Panics
     ///

@@ -32,7 +32,7 @@ use crate::{
         watch::{SHORTEST_INTERVAL, Watch, watch_guard},
     },
     name::{LockName, names::Names},
-    section::{ask::ping, kill::kill_own},
+    section::{kill::kill_own, queries::ping},
     session::ConnectionId,
 };
 
@@ -117,14 +117,14 @@ async fn ping_until_stopped<G: Watchable>(
 
 async fn is_heard<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
     let sent = watch.elapsed();
-    watch.is_answered(sent, guard.held_lock().still_holds().await)
+    watch.note_response(sent, guard.held_lock().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none was answered for as long as the session's `wait_timeout`. Once
+    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's `wait_timeout`. Once
     /// `true`, it stays `true`.
     ///
-    /// Answers from memory, so `false` may be one interval old.
+    /// Does no I/O, so `false` may be one interval old.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.watch.is_lost()
@@ -142,7 +142,7 @@ impl<G> WatchedGuard<G> {
         }
     }
 
-    /// Returns how long ago the last answered ping was sent.
+    /// Returns how long ago the last successful ping was sent.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.watch.silent_for()
@@ -225,8 +225,8 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
     loop {
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);
-        let answer = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
-        if !watch.is_answered(sent, finished(pinged, answer)) {
+        let response = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
+        if !watch.note_response(sent, finished(pinged, response)) {
             watch.lose();
             status::mark_broken(conn);
             // If the ping was only interrupted, the release could succeed, although the loss was reported.

@@ -88,7 +88,7 @@ impl NamedLock {
         self
     }
 
-    /// Asks once and does not wait, like [`NamedLock::no_wait`](crate::NamedLock::no_wait).
+    /// Tries once and does not wait, like [`NamedLock::no_wait`](crate::NamedLock::no_wait).
     pub const fn no_wait(self) -> Self {
         self.timeout(Duration::ZERO)
     }

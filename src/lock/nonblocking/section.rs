@@ -17,7 +17,7 @@ use crate::{
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
-    section::{acquire::Request, ask::describe_holder, hold::Hold, kill::kill_own, log_line, outcome::Section},
+    section::{acquire::Request, hold::Hold, kill::kill_own, log_line, outcome::Section, queries::describe_holder},
     session::ConnectionId,
 };
 

@@ -10,13 +10,13 @@ use crate::{
         nonblocking::Nonblocking,
         status::nonblocking::{self as status, AnyConnection},
     },
-    section::ask::{roll_back_plainly, roll_back_refused},
+    section::queries::{roll_back_plainly, roll_back_refused},
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that `KILL QUERY` has interrupted, and
 /// treats the connection as broken.
 ///
-/// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and an answer may be outstanding.
+/// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and a response may be outstanding.
 ///
 /// # Errors
 ///

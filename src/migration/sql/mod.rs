@@ -19,8 +19,8 @@ use crate::driver::{
 /// As bytes, which are UTF-8: a text, the server converts to the session's character set, and if that lacks a character,
 /// to `?`. With a limit, for `sql_select_limit` may be 0.
 pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<String>, Failed> {
-    let question = || sql::<Nullable<Binary>>("SELECT CAST(DATABASE() AS BINARY) LIMIT 1");
-    let names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, question()).await)?;
+    let query = || sql::<Nullable<Binary>>("SELECT CAST(DATABASE() AS BINARY) LIMIT 1");
+    let names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query()).await)?;
     Ok(names.into_iter().flatten().next().map(|name| String::from_utf8_lossy(&name).into_owned()))
 }
 

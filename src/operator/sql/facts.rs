@@ -26,9 +26,9 @@ pub(crate) struct Facts {
     pub(crate) sources: Result<Vec<String>, OperatorError>,
     /// The members of its Group Replication group; none if it is configured for no group.
     pub(crate) members: Result<Vec<Member>, OperatorError>,
-    /// What it answered when it was asked several times who this session is.
+    /// The results of several queries for the id of this session.
     pub(crate) connection_ids: Vec<u64>,
-    /// The servers that answered `SHOW`, a plain `SELECT`, and a `SELECT` with a lock function.
+    /// The servers that responded to `SHOW`, a plain `SELECT`, and a `SELECT` with a lock function.
     pub(crate) servers: Vec<String>,
     /// Whether MySQL Router told the server for which client it opened this session.
     pub(crate) by_router: bool,
@@ -156,8 +156,8 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
 
     let mut ids = Vec::new();
     for _ in 0..TIMES {
-        let answer = query_rows::<D, C, Session>(conn, QUERY).await.map_err(|failed| failed.error)?.pop();
-        ids.push(answer.ok_or(Error::NotFound)?.id);
+        let response = query_rows::<D, C, Session>(conn, QUERY).await.map_err(|failed| failed.error)?.pop();
+        ids.push(response.ok_or(Error::NotFound)?.id);
     }
     Ok(ids)
 }

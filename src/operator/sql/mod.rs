@@ -22,7 +22,7 @@ use crate::{
 /// Sends a query, and retries it if `KILL QUERY` may have interrupted it.
 ///
 /// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an interrupted subquery as empty, and
-/// answer 0 without an error.
+/// Return 0 without an error.
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,
@@ -71,9 +71,9 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
 ) -> OperatorError {
     // No SELECT on a table, not the owner of a thread, no access to what needs a privilege.
     let Some(1142 | 1095 | 1227) = number else { return error.into() };
-    let answer =
+    let response =
         query_rows::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
-    let Some(account) = answer.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
+    let Some(account) = response.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
     let (what, right) = privilege.in_words(&account.version);
     OperatorError::Denied { what, grant: format!("GRANT {right} TO {}", account.quoted()), source: error }
 }
@@ -115,7 +115,7 @@ impl Account {
     }
 }
 
-/// The server's answer to `VERSION()`.
+/// The server's response to `VERSION()`.
 #[derive(QueryableByName)]
 pub(crate) struct Version {
     #[diesel(sql_type = Text)]
@@ -134,16 +134,16 @@ impl Version {
     }
 }
 
-/// To be asked before queries whose answers may have many rows.
+/// To be asked before queries whose results may have many rows.
 ///
 /// # Errors
 ///
-/// Returns an error, too, if the session's `sql_select_limit` could cut their answers, also those to `SHOW`, without a word.
+/// Returns an error, too, if the session's `sql_select_limit` could silently cut their results, also those of `SHOW`.
 pub(crate) async fn version<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Version> {
     const QUERY: &str = "SELECT VERSION() AS version, @@sql_select_limit AS select_limit LIMIT 1";
 
-    let answer = query_rows::<D, C, Version>(conn, QUERY).await;
-    let version = answer.map_err(|failed| failed.error)?.pop().ok_or(Error::NotFound)?;
+    let response = query_rows::<D, C, Version>(conn, QUERY).await;
+    let version = response.map_err(|failed| failed.error)?.pop().ok_or(Error::NotFound)?;
     if version.select_limit < u64::MAX {
         let text = format!(
             "this session's `sql_select_limit` of {} would hide rows; run `SET SESSION sql_select_limit = {}` before",

@@ -102,11 +102,11 @@ async fn by_the_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, Op
 
     // Only some versions have the time. (The manual mentions it for none.)
     let with_time = query_rows::<D, C, _>(conn, &plugin_query("CAST(l.LOCK_TIME_MS AS SIGNED)")).await;
-    let answer = match with_time {
+    let response = match with_time {
         Err(Failed { number: Some(UNKNOWN_COLUMN), .. }) => query_rows::<D, C, _>(conn, &plugin_query("NULL")).await,
-        answer => answer,
+        response => response,
     };
-    match answer {
+    match response {
         Ok(lock_rows) => Ok(lock_rows),
         Err(Failed { number: Some(UNKNOWN_TABLE), .. }) => Err(OperatorError::ListUnavailable {
             reason: "its plugin `metadata_lock_info` is not installed",

@@ -117,7 +117,7 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.entered_mut().held_lock.still_holds()
     }
@@ -128,7 +128,7 @@ where
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the query for it.
+    /// server does not respond to the query for it.
     ///
     /// # Panics
     ///

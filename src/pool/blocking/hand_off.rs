@@ -11,7 +11,7 @@ use scopeguard::ScopeGuard;
 
 use super::NamedLockPoolBuilder;
 use crate::{
-    driver::{ANSWER_LIMIT, status::AnyConnection},
+    driver::{RESPONSE_LIMIT, status::AnyConnection},
     error::NamedLockError,
     lock::{
         blocking::section::{HeldLock, is_held_by, release_kept, was_held},
@@ -96,7 +96,7 @@ where
 
     /// If the release hangs on a dead connection, the next thread gets the turn.
     fn expect_end(&self) {
-        let expiry = Some(Instant::now() + ANSWER_LIMIT);
+        let expiry = Some(Instant::now() + RESPONSE_LIMIT);
         self.turn.iter().chain(&self.other_turns).for_each(|turn| turn.expire_at(expiry));
     }
 
@@ -114,7 +114,7 @@ where
         self.turn.as_ref()?.is_only_one().then(|| confirmations.join())
     }
 
-    /// Whether the server says that the lock is held. The first answer starts a group, and each later answer proves the group so far.
+    /// Whether the server says that the lock is held. The first response starts a group, and each later response proves the group so far.
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
         // This comes first, so that the confirmation also shows that the session has survived it.
         self.held_lock.clear_cache_if_failed();
@@ -209,9 +209,9 @@ pub(super) type PendingConfirmations = Group<Holder>;
 
 /// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it asks by itself.
 const MAX_UNCONFIRMED_TIME: Duration = Duration::from_millis(5);
-/// After this, it asks again, if no connection was idle, or the answer decided nothing.
+/// After this, it asks again, if no connection was idle, or the response decided nothing.
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
-/// One answer for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
+/// One response for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
 const MAX_UNCONFIRMED: u32 = 7;
 
 /// Whether a section that took this long can be handed off before its proof.

@@ -35,8 +35,8 @@ use crate::{
 /// one of them waits on the server, and uses a connection. The others use none.
 ///
 /// When a section ends and another thread is next, that thread gets the connection *with the lock still held*: no release, no checkout, no
-/// acquire. Instead, the server is asked whether the lock is still held (one round trip), so that `Ok` means the same as always: exclusive
-/// to the end. With [`group_confirmation`](NamedLockPoolBuilder::group_confirmation), one answer serves several hand-offs. To be fair to
+/// acquire. Instead, the server confirms that the lock is still held (one round trip), so that `Ok` means the same as always: exclusive
+/// to the end. With [`group_confirmation`](NamedLockPoolBuilder::group_confirmation), one response serves several hand-offs. To be fair to
 /// other processes, the lock is released to the server's own first-come, first-served queue after a
 /// [number](NamedLockPoolBuilder::max_hand_offs) of hand-offs or a [time](NamedLockPoolBuilder::max_hand_off_time).
 ///
@@ -337,11 +337,11 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
         self
     }
 
-    /// Hands off locks before it is proven that they are held, and proves several hand-offs with one answer of the server.
+    /// Hands off locks before it is proven that they are held, and proves several hand-offs with one response of the server.
     ///
-    /// By default, each hand-off waits for the server's answer that the session still holds the lock. That is one round trip during which the
+    /// By default, each hand-off waits for the server's response that the session still holds the lock. That is one round trip during which the
     /// lock is not used. With group confirmation, a section whose closure returns `Ok` within 5 ms hands off the lock at once, and **returns
-    /// as soon as it is proven that the lock was held to its end**. The proof is a later answer: a session that holds the lock after several
+    /// as soon as it is proven that the lock was held to its end**. The proof is a later response: a session that holds the lock after several
     /// hand-offs has held it through all of them. At least every eighth hand-off asks, and so does the release. After 5 ms without a proof,
     /// the section itself asks on an idle connection of the pool, so that it does not wait for a long section behind it.
     ///
@@ -358,7 +358,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// * If a closure releases the lock by hand, and a later closure of the same turn acquires it by hand, nothing notices.
     ///
     /// A section whose closure returns `Err`, [`section`](NamedLockPool::section), a guard, and the first hand-off after the server's grant
-    /// wait for an answer of their own.
+    /// wait for a response of their own.
     pub fn group_confirmation(mut self) -> Self {
         self.hand_offs.group_confirmation = true;
         self

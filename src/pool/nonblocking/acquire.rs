@@ -17,7 +17,7 @@ use super::{
     hand_off::{KillOnDrop, PooledLock, Turn},
 };
 use crate::{
-    driver::{ANSWER_LIMIT, close::Closable},
+    driver::{RESPONSE_LIMIT, close::Closable},
     lock::{
         NamedLock,
         nonblocking::{
@@ -95,7 +95,7 @@ async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
 ) {
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
     // Even a wait for one lock has a limit, because its connection may be dead.
-    let deadline = Instant::now() + ANSWER_LIMIT;
+    let deadline = Instant::now() + RESPONSE_LIMIT;
     let held_lock = loop {
         match timeout(SHORT_LIMIT, &mut pending).await {
             Ok(Ok(held_lock)) => break held_lock,

@@ -92,7 +92,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not answer. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.pooled.held_lock.still_holds().await
     }
@@ -103,7 +103,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// # Errors
     ///
     /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not answer the query for it.
+    /// server does not respond to the query for it.
     ///
     /// # Panics
     ///

@@ -26,7 +26,7 @@ use crate::{
 /// Sections on connections of a pool of bb8 or deadpool, with a queue in which tasks wait without a connection each.
 ///
 /// The tasks of this process that want the same lock queue in the process, first come, first served. At most one of them waits on the server,
-/// and uses a connection. The others use none. When a section ends and another task is next, the server is asked whether the lock is still
+/// and uses a connection. The others use none. When a section ends and another task is next, the server confirms that the lock is still
 /// held. Then that task gets the connection *with the lock still held*. The blocking [`NamedLockPool`](crate::pool::NamedLockPool) says more,
 /// also about the timeout, and about what is not promised.
 ///

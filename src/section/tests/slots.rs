@@ -55,11 +55,11 @@ fn assert_slots(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
 }
 
 #[test]
-fn whatever_a_server_answers_no_permit_is_ok_without_a_confirmed_release_and_no_slot_leaks() {
+fn whatever_a_server_returns_no_permit_is_ok_without_a_confirmed_release_and_no_slot_leaks() {
     assert!(run_each(&CASES, Plays::Anything, |_| 4, assert_slots) > 80_000);
 }
 
-/// A section that does not wait tries more than once. The first answer tells that it holds nothing.
+/// A section that does not wait tries more than once. The first response tells that it holds nothing.
 #[test]
 fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_was_interrupted() {
     let case = Case { before: Before::Passing, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };

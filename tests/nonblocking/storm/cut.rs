@@ -16,7 +16,7 @@ pub enum Cut {
     After(Duration),
     /// Right after so many polls: a statement was sent.
     Polls(u32),
-    /// When the next poll is due: its answer is there, and nobody has read it.
+    /// When the next poll is due: its response is there, and nobody has read it.
     Unread(u32),
 }
 

@@ -33,7 +33,7 @@ use self::{
     section::{Ended, Section, assert_unharmed, random_timeout},
     source::{Plain, Source},
     witness::{Dropped, Witness},
-    work::{Work, assert_answers},
+    work::{Work, assert_responses},
 };
 
 const TASKS: usize = 6;
@@ -70,10 +70,10 @@ impl<S: Source> Storm<S> {
         all >= 10 * wanted || all >= wanted && drops.iter().all(|count| *count > least_at_each_moment())
     }
 
-    /// A checkout that answers as it should, and its session.
+    /// A checkout that responds as it should, and its session.
     async fn check_out(&self) -> (S::Conn, i64) {
         let mut conn = timeout(PATIENCE, self.source.get()).await.expect("a connection: a slot of the pool is lost");
-        assert_answers(&mut conn).await;
+        assert_responses(&mut conn).await;
         let session = id(&mut conn).await as i64;
         assert!(!self.dropped.contains(session), "the connection of a dropped section was handed out again");
         (conn, session)
@@ -180,7 +180,7 @@ async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
         for cut in [Cut::Polls, Cut::Unread] {
             for polls in 1.. {
                 let mut conn = timeout(PATIENCE, source.get()).await.expect("a connection: a slot of the pool is lost");
-                assert_answers(&mut conn).await;
+                assert_responses(&mut conn).await;
                 let left = match section.run(conn, cut(polls)).await {
                     Ended::Dropped(left, moment) => {
                         counts[moment as usize] += 1;

@@ -70,13 +70,13 @@ impl Work {
     }
 }
 
-/// The connection answers the question that it was asked, and no other.
-pub async fn assert_answers<C: NamedLockConnection<Db>>(conn: &mut C) {
+/// The connection responds to the query that it was asked, and no other.
+pub async fn assert_responses<C: NamedLockConnection<Db>>(conn: &mut C) {
     let asked = i64::from(fastrand::u32(..));
-    assert_eq!(number(conn, &format!("SELECT {asked} AS number")).await, asked, "the answer to another question");
+    assert_eq!(number(conn, &format!("SELECT {asked} AS number")).await, asked, "the response to another query");
 }
 
 async fn ask<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
-    assert_answers(conn).await;
+    assert_responses(conn).await;
     Ok(())
 }

@@ -13,7 +13,7 @@ fn id(number: u32) -> SectionId {
     SectionId { of: Thread { process: number, thread: 0 }, number }
 }
 
-/// Of a section that was asked for right before it began, and ended right after it was over.
+/// Of a section that was requested right before it began, and ended right after it was over.
 fn section(number: u32, [began, over]: [u64; 2], outcome: Outcome) -> [Event; 3] {
     let id = id(number);
     [

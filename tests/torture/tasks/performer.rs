@@ -19,7 +19,7 @@ use tokio::{runtime::Runtime, time::sleep};
 
 use super::{
     dropping::{self, Section},
-    pools::until_answered,
+    pools::until_responded,
 };
 use crate::{
     history::{GivenUp, Outcome, Report},
@@ -110,7 +110,7 @@ impl TaskPerformer<'_> {
     }
 
     async fn look_at<C: NamedLockConnection>(self, conn: &mut C, kinds: &[&str]) -> Option<u64> {
-        look::judge(until_answered!(sql_query(look::query()).get_result(conn).await), kinds, self.performer)
+        look::judge(until_responded!(sql_query(look::query()).get_result(conn).await), kinds, self.performer)
     }
 
     async fn on_borrowed<C: NamedLockConnection>(self, conn: &mut C, lock: &NamedLock, seen: &Seen) -> Told {

@@ -22,7 +22,7 @@ pub type Bb8 = bb8::Pool<AsyncMysqlConnection>;
 pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
 /// Asks again after an error. No function: its closure would make the futures of callers with any connection not `Send`.
-macro_rules! until_answered {
+macro_rules! until_responded {
     ($ask:expr) => {{
         // `KILL` may interrupt so many attempts in a row.
         let mut left = 30;
@@ -30,12 +30,12 @@ macro_rules! until_answered {
             left -= 1;
             match $ask {
                 Err(_) if left > 0 => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
-                answer => break answer,
+                response => break response,
             }
         }
     }};
 }
-pub(super) use until_answered;
+pub(super) use until_responded;
 
 #[derive(QueryableByName)]
 struct Session {
@@ -64,7 +64,7 @@ fn manager(orders: &Orders) -> AsyncDieselConnectionManager<AsyncMysqlConnection
 }
 
 async fn connect(url: String) -> ConnectionResult<AsyncMysqlConnection> {
-    until_answered!(try_connect(&url).await)
+    until_responded!(try_connect(&url).await)
 }
 
 async fn try_connect(url: &str) -> ConnectionResult<AsyncMysqlConnection> {
@@ -77,5 +77,5 @@ async fn try_connect(url: &str) -> ConnectionResult<AsyncMysqlConnection> {
 }
 
 async fn ping(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
-    until_answered!(sql_query(PING).execute(conn).await).map(drop)
+    until_responded!(sql_query(PING).execute(conn).await).map(drop)
 }

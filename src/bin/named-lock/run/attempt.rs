@@ -29,7 +29,7 @@ use crate::{
     failure::Failure,
     jobs::EXIT_STATUS,
     output::complain,
-    server::{ANSWER_LIMIT, Address, in_time},
+    server::{Address, RESPONSE_LIMIT, in_time},
 };
 
 /// Ten years. The library's endless wait queues again every 30 seconds, which would reorder the runs.
@@ -78,9 +78,9 @@ pub async fn attempt(
     if options.verbose || (io::stderr().is_terminal() && !options.quiet) {
         attempt.progress.spawn(waiting::report(address.clone(), lock.clone()));
     }
-    let limit_before = attempt.time_left().saturating_add(ANSWER_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
+    let limit_before = attempt.time_left().saturating_add(RESPONSE_LIMIT + job.map_or(Duration::ZERO, |_| JOB_DELAY));
     let watchdog =
-        Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(ANSWER_LIMIT) };
+        Watchdog { address, lock: &lock, session, limit_before, limit_after: options.idle_limit.max(RESPONSE_LIMIT) };
     let work = async {
         match job {
             Some(job) => attempt.with_job(conn, job, &lock).await,
@@ -92,7 +92,7 @@ pub async fn attempt(
         result = work => return result,
         stuck = watchdog.expired(phases) => stuck,
     };
-    let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_answer())) };
+    let Phase::Ended(status) = stuck else { return Err(NotRun::Disconnected(Failure::no_response())) };
     let risk = if job.is_some() { "the job may run again" } else { "the lock may have been lost" };
     Ok(report_loss(&format!("the server has not confirmed the end of `{}`: {risk}", options.name()), status))
 }

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{signals, sql};
-use crate::server::{ANSWER_LIMIT, Address};
+use crate::server::{Address, RESPONSE_LIMIT};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ impl Watchdog<'_> {
         let (mut failed, mut pause) = (0, PROBE_INTERVAL);
         while failed < MAX_FAILED_PROBES {
             sleep(pause).await;
-            let is_gone = timeout(ANSWER_LIMIT, self.is_waiter_gone()).await.ok().flatten();
+            let is_gone = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok().flatten();
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
             // The server counts abandoned handshakes, and blocks a host after too many.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { pause * 2 };

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use super::{Address, tls};
 use crate::failure::Failure;
 
-/// For each step: a host that does not answer is given up.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// For each step: a host that does not respond is given up.
+pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317, 1927).
 const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 1927];
@@ -67,7 +67,7 @@ impl Address {
 
 /// Bounds queries that would wait without end for a silent server or a locked table.
 pub async fn in_time<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
-    timeout(ANSWER_LIMIT, queries).await.map_err(|_| Failure::no_answer())
+    timeout(RESPONSE_LIMIT, queries).await.map_err(|_| Failure::no_response())
 }
 
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {

@@ -13,7 +13,7 @@ use std::{collections::HashSet, env, path::PathBuf};
 use clap::Args;
 
 pub use self::{
-    connect::{ANSWER_LIMIT, in_time},
+    connect::{RESPONSE_LIMIT, in_time},
     url::Address,
 };
 use self::{option_file::ClientOptions, text_file::TextFile};

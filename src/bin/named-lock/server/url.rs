@@ -6,7 +6,7 @@ use mysql_async::{Opts, OptsBuilder};
 use url::Url;
 
 use super::{
-    ANSWER_LIMIT,
+    RESPONSE_LIMIT,
     option_file::ClientOptions,
     system,
     tls::{Mode, Tls},
@@ -50,7 +50,7 @@ impl Address {
         let mode = take("ssl_mode").as_deref().map(Mode::parse).transpose()?;
         let tls = Tls { mode, ca: take("ssl_ca"), cert: take("ssl_cert"), key: take("ssl_key") };
         let connect_timeout = match take("connect_timeout").as_deref().map(duration) {
-            None | Some(Ok(Duration::ZERO)) => ANSWER_LIMIT,
+            None | Some(Ok(Duration::ZERO)) => RESPONSE_LIMIT,
             Some(time) => time.map_err(|why| format!("`connect_timeout`: {why}"))?,
         };
 

@@ -21,7 +21,7 @@ pub async fn look(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, Async
     Ok((seen.grouped(), conn))
 }
 
-/// In a task, so that keys are answered while the server is asked. After a failure, on a new connection.
+/// Polls in a task, so that the keyboard works during a query. After a failure, it reconnects.
 pub fn watch(address: Address) -> Receiver<View> {
     let (sender, views) = mpsc::channel(1);
     tokio::spawn(async move {

@@ -24,7 +24,7 @@ pub enum What {
     /// The client asks for another section inside its section.
     Reenter,
     DeadlinePasses,
-    /// `KILL QUERY`. The answer is lost, and what the statement has done so far stays.
+    /// `KILL QUERY`. The response is lost, and what the statement has done so far stays.
     Interrupt,
     /// `KILL` of the session.
     Kill,

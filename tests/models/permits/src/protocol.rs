@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Scenario {
-    /// Runs the client's own next step: a step of its statement, or what it does after the answer.
+    /// Runs the client's own next step: a step of its statement, or what it does after the response.
     pub fn step(&self, state: &mut State, client: Client) {
         let phase = state.phases[client];
         if !state.server.is_alive(client) {
@@ -29,7 +29,7 @@ impl Scenario {
             Phase::Reentering => self.reenter(state, client),
             Phase::Releasing => self.release(state, client, End::Ok),
             Phase::Cleaning(end) => self.release(state, client, end),
-            Phase::Asking(interrupted) => self.after_question(state, client, interrupted),
+            Phase::Asking(interrupted) => self.after_query(state, client, interrupted),
             Phase::Ended(End::Ok) if self.endless => Phase::Idle,
             Phase::Ended(_) => phase,
         };
@@ -115,7 +115,7 @@ impl Scenario {
     }
 
     /// Decides what to do about the locks that the session holds, after a statement was interrupted.
-    fn after_question(&self, state: &mut State, client: Client, interrupted: Interrupted) -> Phase {
+    fn after_query(&self, state: &mut State, client: Client, interrupted: Interrupted) -> Phase {
         let holds_any = state.server.last_held(client).is_some();
         match interrupted {
             Interrupted::First | Interrupted::Later if self.has(Flaw::InterruptedMeansNotHeld) => {

@@ -22,7 +22,7 @@ pub enum Phase {
     Idle,
     /// ENTER runs, and the session has acquired the turnstile. If the turnstile is taken, ENTER ends at once, in `Busy`.
     Entering,
-    /// ENTER has answered that the turnstile is taken. No statement runs.
+    /// ENTER has responded that the turnstile is taken. No statement runs.
     Busy,
     /// Waits for the turnstile, or holds it and does not know that yet.
     Queued,
@@ -43,7 +43,7 @@ pub enum Phase {
     Ended(End),
 }
 
-/// A statement whose answer is lost. It may have had its effect, a part of it, or none.
+/// A statement whose response is lost. It may have had its effect, a part of it, or none.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Interrupted {
     /// The first statement. The client can't tell whether a lock that the session holds is an outer section's.
@@ -103,7 +103,7 @@ impl Phase {
             Self::Reentering => Some(Interrupted::Reentry),
             Self::Releasing => Some(Interrupted::Release),
             Self::Cleaning(end) => Some(Interrupted::Cleaning(end)),
-            // A question that is interrupted is asked again.
+            // A query that is interrupted is asked again.
             Self::Busy | Self::Working | Self::Asking(_) | Self::Ended(_) => None,
         }
     }

@@ -35,9 +35,9 @@ fn a_baton_comes_back_if_the_next_one_has_left() {
     let expected = [
         ((false, false), Turn),
         ((false, false), TimedOut),
-        ((false, true), TurnWithBaton), // Came between the question and the pass.
+        ((false, true), TurnWithBaton), // Came between the query and the pass.
         ((true, true), TurnWithBaton),  // Maybe as its time ran out.
-        ((true, false), TimedOut),      // Left between the question and the pass.
+        ((true, false), TimedOut),      // Left between the query and the pass.
     ];
     assert_eq!(outcomes, BTreeSet::from(expected));
 }

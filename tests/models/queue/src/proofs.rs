@@ -19,7 +19,7 @@ fn waits(member: Member<u64>, deadline: Deadline) -> loom::thread::JoinHandle<Op
 }
 
 #[test]
-fn an_answer_proves_all_hand_offs_before_it_and_wakes_every_section() {
+fn a_response_proves_all_hand_offs_before_it_and_wakes_every_section() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
         let waiting = [(); 2].map(|()| waits(group.join(), Never));
@@ -30,7 +30,7 @@ fn an_answer_proves_all_hand_offs_before_it_and_wakes_every_section() {
 }
 
 #[test]
-fn a_hand_off_after_the_last_answer_is_never_proven() {
+fn a_hand_off_after_the_last_response_is_never_proven() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
         let before = waits(group.join(), WakesForNothing);
@@ -73,7 +73,7 @@ fn a_section_that_finds_the_proof_itself_has_it_for_the_ones_before_it() {
 }
 
 #[test]
-fn an_answer_after_the_end_of_the_group_proves_nothing() {
+fn a_response_after_the_end_of_the_group_proves_nothing() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
         let (asks, behind) = (group.join(), waits(group.join(), Never));

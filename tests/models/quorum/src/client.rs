@@ -6,12 +6,12 @@ use crate::{
     quorum::{
         membership::Membership,
         node_set::NodeSet,
-        protocol::{Answer, Order, Protocol, Rules, Step},
+        protocol::{Order, Protocol, Response, Rules, Step},
     },
     scenario::{Client, Scenario, Server},
 };
 
-/// What a question and a grant have in place of their moments: of the questions that a client sends between two grants, it makes no difference
+/// What a query and a grant have in place of their moments: of the queries that a client sends between two grants, it makes no difference
 /// which one is the first.
 pub type Tick = u8;
 
@@ -77,8 +77,8 @@ pub enum Pending {
     /// The server has not executed it yet.
     Order(Order),
     /// The client has not heard it yet.
-    Answer(Answer),
-    /// The session holds the lock, as the answer to a question that was sent then. The client has not heard it yet.
+    Response(Response),
+    /// The session holds the lock, as the response to a query that was sent then. The client has not heard it yet.
     Holds(Tick),
 }
 
@@ -136,10 +136,10 @@ impl Process {
         let reachable = self.links.iter().filter(|link| link.session != Session::None).count();
         self.protocol = Protocol::new(Rules { majority: reachable / 2 + 1, ..rules });
         self.protocol.start();
-        self.repeat_answers()
+        self.repeat_responses()
     }
 
-    /// Flawed: puts a node that doesn't answer behind the others, and asks it once more.
+    /// Flawed: puts a node that doesn't respond behind the others, and asks it once more.
     pub fn put_last(&mut self, node: usize, mut rules: Rules) {
         self.links[node..].rotate_left(1);
         rules.required = rules.required.map(|place| match place.cmp(&node) {
@@ -149,13 +149,13 @@ impl Process {
         });
         self.protocol = Protocol::new(rules);
         self.protocol.start();
-        self.repeat_answers();
+        self.repeat_responses();
     }
 
-    fn repeat_answers(&mut self) -> Option<Step> {
-        let answered = self.links.iter().enumerate().filter(|(_, link)| link.order == Pending::Nothing);
-        let answer = |link: &Link| if link.session == Session::None { Answer::Out } else { Answer::Done };
-        answered.fold(None, |_, (node, link)| self.protocol.hear(node, answer(link)))
+    fn repeat_responses(&mut self) -> Option<Step> {
+        let responded = self.links.iter().enumerate().filter(|(_, link)| link.order == Pending::Nothing);
+        let response = |link: &Link| if link.session == Session::None { Response::Out } else { Response::Done };
+        responded.fold(None, |_, (node, link)| self.protocol.hear(node, response(link)))
     }
 }
 
@@ -170,7 +170,7 @@ impl Link {
         let order = match self.order {
             Pending::Nothing => 0,
             Pending::Order(order) => 1 + order as u64,
-            Pending::Answer(answer) => 5 + answer as u64,
+            Pending::Response(response) => 5 + response as u64,
             Pending::Holds(sent) => 8 + u64::from(sent),
         };
         session << 4 | order

@@ -4,7 +4,7 @@ use stateright::{Model, Property};
 
 use crate::{
     client::{Link, Pending, Process, Session, Stage, Tick},
-    quorum::protocol::{Answer, Order},
+    quorum::protocol::{Order, Response},
     scenario::{Client, Fault, Flaw, Scenario, Server},
     server::Owner,
     state::State,
@@ -22,7 +22,7 @@ pub enum What {
     Start,
     /// The server executes the order. If it is `Connect`, the client hears it at once: nobody else can see the difference.
     Execute(Order, usize),
-    Hear(Answer, usize),
+    Hear(Response, usize),
     DeadlinePasses(usize),
     /// The client gives up the session. If the session is alive and the node can be reached, that is a fault.
     Out(usize),
@@ -30,7 +30,7 @@ pub enum What {
     Join(usize),
     /// The client has not heard of the session for too long, but will ask it again.
     FallSilent(usize),
-    /// The server answers that the session holds the lock.
+    /// The server responds that the session holds the lock.
     Ping(usize),
     HearPing(Tick, usize),
     /// The closure is over, and has left a transaction open on this node.
@@ -106,9 +106,9 @@ impl Scenario {
         match what {
             What::Start => state.start(self, client),
             What::Execute(order, node) => state.execute(self, client, node, order),
-            What::Hear(answer, node) => state.hear(self, client, node, answer),
+            What::Hear(response, node) => state.hear(self, client, node, response),
             What::DeadlinePasses(node) => {
-                state.clients[client].links[node].order = Pending::Answer(Answer::Busy);
+                state.clients[client].links[node].order = Pending::Response(Response::Busy);
             }
             What::Out(node) => state.out(self, client, node),
             What::Join(node) => state.join(client, node),
@@ -140,7 +140,7 @@ impl Scenario {
         }
     }
 
-    /// What may become of the order, and of its answer.
+    /// What may become of the order, and of its response.
     fn of_order(&self, state: &State, client: Client, node: usize, may_happen: &mut impl FnMut(What)) {
         let process = &state.clients[client];
         let link = process.links[node];
@@ -148,7 +148,7 @@ impl Scenario {
             Pending::Order(order) if self.is_executable(state, client, link, order) => {
                 may_happen(What::Execute(order, node));
             }
-            Pending::Answer(answer) => may_happen(What::Hear(answer, node)),
+            Pending::Response(response) => may_happen(What::Hear(response, node)),
             Pending::Holds(sent) => may_happen(What::HearPing(sent, node)),
             _ => {}
         }
@@ -167,8 +167,8 @@ impl Scenario {
         if is_alive && self.may_fault(state, Fault::Kill) {
             may_happen(What::Kill(node));
         }
-        // Nobody needs the answer unless there is a newcomer.
-        if (is_alive || self.has(Flaw::UnaskedAnswers) && link.session == Session::Dead)
+        // Nobody needs the response unless there is a newcomer.
+        if (is_alive || self.has(Flaw::UnaskedResponses) && link.session == Session::Dead)
             && client.has_newcomer()
             && link.order == Pending::Nothing
         {
@@ -249,7 +249,7 @@ fn may_be_out(client: &Process, node: usize) -> bool {
     match link.order {
         Pending::Nothing if link.session == Session::None => false,
         Pending::Nothing => client.stage == Stage::Working || client.held().contains(node),
-        Pending::Order(_) | Pending::Answer(_) | Pending::Holds(_) => true,
+        Pending::Order(_) | Pending::Response(_) | Pending::Holds(_) => true,
     }
 }
 

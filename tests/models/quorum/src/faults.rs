@@ -49,13 +49,13 @@ impl State {
         let host = &mut self.hosts[server];
         host.strays[client] -= 1;
         host.owner = Some(Owner::Ghost);
-        if scenario.has(Flaw::GrantIsAnAnswer) {
+        if scenario.has(Flaw::GrantIsAnResponse) {
             let of_server = |node: &usize| self.clients[client].links[*node].name == server;
             self.clients[client]
                 .nodes()
                 .find(of_server)
                 .into_iter()
-                .for_each(|node| self.hear_answer(client, node, None));
+                .for_each(|node| self.hear_response(client, node, None));
         }
     }
 }

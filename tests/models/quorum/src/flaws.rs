@@ -39,7 +39,7 @@ fn a_release_of_another_sessions_lock_confirms_nothing() {
 }
 
 #[test]
-fn a_release_that_is_not_answered_confirms_nothing() {
+fn a_release_that_gets_no_response_confirms_nothing() {
     let flaw = Some(Flaw::OutIsReleased);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], ..Scenario::new(2, 3) });
 }
@@ -69,21 +69,21 @@ fn a_client_that_comes_back_to_a_node_that_was_out_waits_in_a_circle() {
 
 #[test]
 fn a_node_that_is_acquired_in_a_section_proves_nothing_by_itself() {
-    for flaw in [Flaw::NewcomerCounts, Flaw::OldAnswersProve, Flaw::JoinsAtTheEnd].map(Some) {
+    for flaw in [Flaw::NewcomerCounts, Flaw::OldResponsesProve, Flaw::JoinsAtTheEnd].map(Some) {
         refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill], joins: 1, ..Scenario::new(2, 3) });
     }
 }
 
 /// The session of a node that was out acquires the lock after all, while another session with the node is a member.
 #[test]
-fn a_grant_is_no_answer_that_the_members_session_holds_the_lock() {
-    let flaw = Some(Flaw::GrantIsAnAnswer);
+fn a_grant_is_no_response_that_the_members_session_holds_the_lock() {
+    let flaw = Some(Flaw::GrantIsAnResponse);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], joins: 1, ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn a_member_that_could_not_be_asked_has_not_answered() {
-    let flaw = Some(Flaw::UnaskedAnswers);
+fn a_member_that_could_not_be_queried_has_not_responded() {
+    let flaw = Some(Flaw::UnaskedResponses);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill], joins: 1, ..Scenario::new(2, 3) });
 }
 

@@ -1,5 +1,5 @@
 //! The protocol of a quorum under a model checker: the crate's own `protocol.rs` and `membership.rs`, on servers that crash and forget, with
-//! sessions that are killed, answers that never come and clients that die.
+//! sessions that are killed, responses that never come and clients that die.
 //!
 //! Each scenario runs in all orders of its steps. Faults come at any moment, a few at most. That proves the protocol, not the driver that
 //! carries out its orders, and no server.

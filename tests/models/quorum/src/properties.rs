@@ -16,7 +16,7 @@ pub const NO_OVERLAP: &str = "two sections that end as Ok never overlapped";
 pub const OK_IS_CONFIRMED: &str =
     "a section that ends as Ok was confirmed by more than half of its nodes, and the required one";
 pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the required node is alive, one runs at a time";
-pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no answer";
+pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
 pub const OUT_IS_OUT: &str = "a node that was out is not asked again in the attempt";
 pub const NO_CIRCLE: &str = "clients don't wait for each other in a circle";

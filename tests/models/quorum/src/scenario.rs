@@ -24,7 +24,7 @@ pub struct Scenario {
     pub joins: u8,
     /// Whether a wait may end in `Busy`, at any moment.
     pub deadlines: bool,
-    /// Whether a client may continue without answers that it doesn't need, at any moment.
+    /// Whether a client may continue without responses that it doesn't need, at any moment.
     pub hurry: bool,
     /// Whether a closure may leave a transaction open, which is rolled back before the first member is released.
     pub roll_back: bool,
@@ -39,7 +39,7 @@ pub enum Fault {
     Crash,
     /// A session is killed. Its client learns of it by the next order.
     Kill,
-    /// A client gives up a session that is alive, because an answer doesn't come.
+    /// A client gives up a session that is alive, because a response doesn't come.
     Silence,
     /// A client dies. The servers notice later, one by one, or never.
     Death,
@@ -57,7 +57,7 @@ pub enum Flaw {
     MajorityOfReachable,
     /// A release is confirmed although the lock is another session's.
     ReleaseOfAnyLock,
-    /// A release that is not answered is taken for confirmed.
+    /// A release that gets no response is taken for confirmed.
     OutIsReleased,
     /// What was held when the work began decides the outcome.
     DecidedAtGrant,
@@ -65,12 +65,12 @@ pub enum Flaw {
     SkippedComesLast,
     /// A node that is acquired while the client works counts at once.
     NewcomerCounts,
-    /// Answers to questions from before the grant prove it, too.
-    OldAnswersProve,
-    /// The session's grant is taken for an answer that the member's session holds the lock, even if that is another session.
-    GrantIsAnAnswer,
-    /// A member that could not be asked is taken for one that has answered.
-    UnaskedAnswers,
+    /// Responses to queries from before the grant prove it, too.
+    OldResponsesProve,
+    /// The session's grant is taken for a response that the member's session holds the lock, even if that is another session.
+    GrantIsAnResponse,
+    /// A member that could not be queried is taken for one that has responded.
+    UnaskedResponses,
     /// A session that takes the place of a member's while the others are released is released like it.
     JoinsAtTheEnd,
     /// A node is whatever server its name leads to.

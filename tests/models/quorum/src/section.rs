@@ -5,7 +5,7 @@ use crate::{
     quorum::{
         membership::Membership,
         node_set::NodeSet,
-        protocol::{Answer, Order},
+        protocol::{Order, Response},
     },
     scenario::{Client, Flaw, Scenario},
     state::State,
@@ -40,14 +40,14 @@ impl State {
         (link.session, link.order) = (Session::Alive(server), Pending::Order(Order::Acquire));
     }
 
-    /// The member counts no more, because it has not answered for a while. Its session is asked on.
+    /// The member counts no more, because it has not responded for a while. Its session is queried on.
     pub fn fall_silent(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
         process.links[node].order = Pending::Nothing;
         process.membership.iter_mut().for_each(|membership| membership.lose(node));
     }
 
-    /// The server is asked, and answers, whether the session holds the lock.
+    /// A query has shown whether the session holds the lock.
     pub fn ping(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
         process.links[node].order = Pending::Holds(process.clock);
@@ -56,11 +56,11 @@ impl State {
     pub fn hear_ping(&mut self, scenario: &Scenario, client: Client, node: usize, sent: Tick) {
         let process = &mut self.clients[client];
         process.links[node].order = Pending::Nothing;
-        self.hear_answer(client, node, Some(sent).filter(|_| !scenario.has(Flaw::OldAnswersProve)));
+        self.hear_response(client, node, Some(sent).filter(|_| !scenario.has(Flaw::OldResponsesProve)));
     }
 
-    /// What the driver makes of an answer that the lock is held. `None`: the question was sent just now.
-    pub fn hear_answer(&mut self, client: Client, node: usize, sent: Option<Tick>) {
+    /// What the driver makes of a response that the lock is held. `None`: the query was sent just now.
+    pub fn hear_response(&mut self, client: Client, node: usize, sent: Option<Tick>) {
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { return };
         let before = membership.members().len();
@@ -75,22 +75,22 @@ impl State {
     }
 
     /// What came of [`join`](Self::join).
-    pub fn hear_newcomer(&mut self, scenario: &Scenario, client: Client, node: usize, answer: Answer) {
-        if answer == Answer::Done && scenario.has(Flaw::GrantIsAnAnswer) {
-            self.hear_answer(client, node, None);
+    pub fn hear_newcomer(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
+        if response == Response::Done && scenario.has(Flaw::GrantIsAnResponse) {
+            self.hear_response(client, node, None);
         }
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { unreachable!("nobody joins before the section") };
-        match answer {
-            Answer::Done if scenario.has(Flaw::NewcomerCounts) => {
+        match response {
+            Response::Done if scenario.has(Flaw::NewcomerCounts) => {
                 let members = membership.members() | NodeSet::only(node);
                 *membership = Membership::new(scenario.rules(client), members);
             }
-            Answer::Done => {
+            Response::Done => {
                 membership.acquire(node, process.clock);
                 process.clock += 1;
             }
-            Answer::Busy | Answer::Out => process.links[node].session = Session::None,
+            Response::Busy | Response::Out => process.links[node].session = Session::None,
         }
     }
 

@@ -57,7 +57,7 @@ impl State {
                 client.clock = 0;
             }
         }
-        if !scenario.has(Flaw::GrantIsAnAnswer) {
+        if !scenario.has(Flaw::GrantIsAnResponse) {
             for host in &mut self.hosts {
                 host.strays = [host.strays.iter().sum(), 0, 0];
             }

@@ -4,7 +4,7 @@ use crate::{
     client::{End, Pending, Session, Stage},
     quorum::{
         node_set::NodeSet,
-        protocol::{Answer, Order, Protocol, Step},
+        protocol::{Order, Protocol, Response, Step},
     },
     scenario::{Client, Flaw, Scenario},
     state::State,
@@ -20,40 +20,40 @@ impl State {
         self.follow(scenario, client, step);
     }
 
-    /// The server executes an order, and its answer is on its way.
+    /// The server executes an order, and its response is on its way.
     pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, order: Order) {
         let link = self.clients[client].links[node];
         if order == Order::Connect {
             self.clients[client].links[node].session = Session::Alive(self.server_of(link.name));
-            return self.hear(scenario, client, node, Answer::Done);
+            return self.hear(scenario, client, node, Response::Done);
         }
-        let answer = match link.session {
+        let response = match link.session {
             Session::Alive(server) => {
                 let host = &mut self.hosts[server];
                 match order {
-                    Order::Release if host.release(client) => Answer::Done,
-                    Order::Release => Answer::Out,
-                    _ if host.try_acquire(client) => Answer::Done,
-                    _ => Answer::Busy,
+                    Order::Release if host.release(client) => Response::Done,
+                    Order::Release => Response::Out,
+                    _ if host.try_acquire(client) => Response::Done,
+                    _ => Response::Busy,
                 }
             }
             // Only if the flaw is there: by the next session, which finds the lock of another one.
-            Session::None | Session::Dead => Answer::Done,
+            Session::None | Session::Dead => Response::Done,
         };
-        self.clients[client].links[node].order = Pending::Answer(answer);
+        self.clients[client].links[node].order = Pending::Response(response);
     }
 
-    pub fn hear(&mut self, scenario: &Scenario, client: Client, node: usize, answer: Answer) {
+    pub fn hear(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
         let process = &mut self.clients[client];
         let was_connecting = process.links[node].order == Pending::Order(Order::Connect);
         process.links[node].order = Pending::Nothing;
         if process.stage == Stage::Working {
-            return self.hear_newcomer(scenario, client, node, answer);
+            return self.hear_newcomer(scenario, client, node, response);
         }
-        if process.stage == Stage::Releasing && answer == Answer::Done {
+        if process.stage == Stage::Releasing && response == Response::Done {
             process.confirmed.insert(node);
         }
-        let mut step = process.protocol.hear(node, answer);
+        let mut step = process.protocol.hear(node, response);
         if step.is_some() && was_connecting && scenario.has(Flaw::MajorityOfReachable) {
             step = process.shrink_to_reachable(scenario.rules(client));
         }
@@ -62,7 +62,7 @@ impl State {
         }
     }
 
-    /// The client gets no answer, or an error, or finds the session dead. It gives up the session.
+    /// The client gets no response, or an error, or finds the session dead. It gives up the session.
     pub fn out(&mut self, scenario: &Scenario, client: Client, node: usize) {
         let order = self.clients[client].links[node].order;
         self.give_up(client, node);
@@ -76,9 +76,9 @@ impl State {
             // The protocol learns of it if it asks the node once more.
             (_, Pending::Nothing) => {}
             (Stage::Releasing, _) if scenario.has(Flaw::OutIsReleased) => {
-                self.hear(scenario, client, node, Answer::Done);
+                self.hear(scenario, client, node, Response::Done);
             }
-            _ => self.hear(scenario, client, node, Answer::Out),
+            _ => self.hear(scenario, client, node, Response::Out),
         }
     }
 
@@ -93,15 +93,15 @@ impl State {
             Step::Work => self.work(scenario, client),
             Step::TimedOut => self.end(scenario, client, Stage::Ended(End::TimedOut)),
             Step::Ended(was_held) if was_held || scenario.has(Flaw::DecidedAtGrant) => {
-                self.leave_late_answers(client);
+                self.leave_late_responses(client);
                 self.end(scenario, client, Stage::Ended(End::Ok));
             }
             Step::Ended(_) => self.end(scenario, client, Stage::Ended(End::Lost)),
         }
     }
 
-    /// The sessions whose answers a section in a hurry has not awaited are given up.
-    fn leave_late_answers(&mut self, client: Client) {
+    /// The sessions whose responses a section in a hurry has not awaited are given up.
+    fn leave_late_responses(&mut self, client: Client) {
         for node in self.clients[client].nodes() {
             if self.clients[client].links[node].order != Pending::Nothing {
                 self.give_up(client, node);

@@ -57,7 +57,7 @@ impl Product {
         (!matches!(self, Product::MariaDb | Product::MySql)).then_some(name)
     }
 
-    /// Tells MariaDB and MySQL apart by what a server answers to `SELECT VERSION()`.
+    /// Tells MariaDB and MySQL apart by what a server returns for `SELECT VERSION()`.
     pub(crate) fn of_version(version: &str) -> Product {
         if version.contains("MariaDB") { Product::MariaDb } else { Product::MySql }
     }

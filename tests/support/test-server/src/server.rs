@@ -42,7 +42,7 @@ struct Private {
 }
 
 impl Server {
-    /// Starts a private server and waits until it answers.
+    /// Starts a private server and waits until it responds.
     ///
     /// # Errors
     ///
@@ -96,7 +96,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// When it doesn't answer.
+    /// When it doesn't respond.
     pub fn at(url: &str) -> io::Result<Server> {
         let version = version_at(url).map_err(io::Error::other)?;
         Ok(Server {
@@ -123,7 +123,7 @@ impl Server {
         self.product
     }
 
-    /// What the server answered to `SELECT VERSION()`.
+    /// What the server returned for `SELECT VERSION()`.
     pub fn version(&self) -> &str {
         &self.version
     }
@@ -175,7 +175,7 @@ fn once_up(product: Product, url: &str, keeper: &Keeper, folder: &Folder) -> io:
     up.map_err(|error| with_log(product, error, folder))
 }
 
-/// Asks until the server answers or there is no hope that it will.
+/// Asks until the server responds or there is no hope that it will.
 fn version_once_up(url: &str, keeper: &Keeper) -> io::Result<String> {
     let start = Instant::now();
     loop {

@@ -35,7 +35,7 @@ fn ask(url: &str, what: &str) -> String {
 }
 
 #[test]
-fn answers_on_both_addresses() {
+fn responses_on_both_addresses() {
     let server = start();
     for url in [server.url(), server.tcp_url()] {
         assert_eq!(ask(url, "VERSION()"), server.version());

@@ -17,7 +17,7 @@ use url::Url;
 const QUERY: u8 = 0x03;
 const PREPARE: u8 = 0x16;
 const EXECUTE: u8 = 0x17;
-/// Of an answer.
+/// Of a response.
 const ERROR: u8 = 0xFF;
 
 /// What a client may agree with the server upon.
@@ -81,7 +81,7 @@ impl InterruptingProxy {
         self.start(times, sql, false);
     }
 
-    /// Interrupts the next command whose SQL contains `sql` after it has taken effect, and before its answer.
+    /// Interrupts the next command whose SQL contains `sql` after it has taken effect, and before its response.
     pub fn interrupt_after(&self, sql: &str) {
         self.start(1, sql, true);
     }
@@ -104,10 +104,10 @@ impl Shared {
     fn forward(self: &Arc<Self>, client: TcpStream, server: TcpStream) {
         let (statements, shared) = (Arc::new(Statements::default()), Arc::clone(self));
         let (from_server, to_client) = (server.try_clone().expect("a socket"), client.try_clone().expect("a socket"));
-        let answered = Arc::clone(&statements);
+        let responded = Arc::clone(&statements);
         thread::spawn(move || {
             let Ok(capabilities) = greet(&mut &server, &mut &client) else { return };
-            thread::spawn(move || pump_answers(from_server, to_client, &answered));
+            thread::spawn(move || pump_responses(from_server, to_client, &responded));
             let _ = shared.pump_commands(client, server, capabilities, &statements);
         });
     }
@@ -167,11 +167,11 @@ struct Statements {
     /// The SQL of what is being prepared, and of what has been.
     preparing: Mutex<Option<String>>,
     prepared: Mutex<HashMap<u32, String>>,
-    /// The answer to the command that was interrupted after it took effect, up to that to the interruption.
+    /// The response to the command that was interrupted after it took effect, up to that to the interruption.
     swallows: AtomicBool,
 }
 
-fn pump_answers(mut server: TcpStream, mut client: TcpStream, statements: &Statements) {
+fn pump_responses(mut server: TcpStream, mut client: TcpStream, statements: &Statements) {
     while let Ok(packet) = read_packet(&mut server) {
         if statements.swallows.load(Ordering::SeqCst) {
             if packet.get(4) != Some(&ERROR) {

@@ -20,7 +20,7 @@ pub fn asked<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
 }
 
 /// How many of them `work` adds.
-pub fn asked_by<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
+pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
     let first = asked(conn);
     let second = asked(conn);
     work(conn);

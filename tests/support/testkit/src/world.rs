@@ -83,7 +83,7 @@ struct Number {
     number: Option<i64>,
 }
 
-/// The one number that a query `SELECT … AS number` answers.
+/// The one number that a query `SELECT … AS number` returns.
 pub fn number<C: LoadConnection<Backend = Db>>(conn: &mut C, query: &str) -> Option<i64> {
     sql_query(query).get_result::<Number>(conn).unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
@@ -200,7 +200,7 @@ pub fn wait_until_waiting(id: u64) {
     wait_until(&format!("connection {id} to wait for a named lock"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Until the server has forgotten the session's last statement, which it does after it has answered.
+/// Until the server has forgotten the session's last statement, which it does after it has responded.
 #[track_caller]
 pub fn wait_until_idle(id: u64) {
     let query = format!("{} AND INFO IS NULL", count_of_sessions(id, ""));

@@ -57,7 +57,7 @@ pub fn signal(server: &Server, signal: Signal) {
     kill_process(pid, signal).expect("a process");
 }
 
-/// Stops the server's process: it answers no client, and its connections stay open.
+/// Stops the server's process: it responds to no client, and its connections stay open.
 pub fn stop(server: &Server) {
     signal(server, Signal::STOP);
     // Until one of its threads sees the signal, the others run on.

@@ -41,7 +41,7 @@ pub struct Number {
     number: i64,
 }
 
-/// The one number that a query `SELECT … AS number` answers.
+/// The one number that a query `SELECT … AS number` returns.
 pub async fn number<C: AsyncConnection<Backend = Db>>(conn: &mut C, query: &str) -> i64 {
     sql_query(query).get_result::<Number>(conn).await.unwrap_or_else(|error| panic!("{query}: {error}")).number
 }

@@ -1,4 +1,4 @@
-//! Questions about a lock, and about the session. All may be asked twice, because `KILL QUERY` may interrupt each.
+//! Queries about a lock and about the session. Each is safe to retry, because `KILL QUERY` may interrupt it.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -42,7 +42,7 @@ pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Returns whether the session is inside a transaction, also if raw SQL began it. `told` is the answer of the server's variable, if
+/// Returns whether the session is inside a transaction, also if raw SQL began it. `told` is the response of the server's variable, if
 /// the server has one.
 pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Option<bool>) -> QueryResult<bool> {
     if let Some(is_inside) = told {
@@ -72,7 +72,7 @@ pub(crate) async fn held_on<D: Driver<C>, C>(
 /// Returns whether this session holds the lock, whatever its `pseudo_thread_id`.
 pub(crate) async fn holds_lock<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<bool> {
     let found = who_holds::<D, C>(conn, name).await?;
-    Ok(found.is_asker() || !found.is_free() && Some(who_am_i::<D, C>(conn).await?) == found.holder)
+    Ok(found.is_own_session() || !found.is_free() && Some(who_am_i::<D, C>(conn).await?) == found.holder)
 }
 
 /// Returns the session that holds the lock, as far as the server shows it to this account.
@@ -96,7 +96,7 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
     Process::default().into_holder(session)
 }
 
-/// Checks that the session still answers. One round trip.
+/// Checks that the session still responds. One round trip.
 ///
 /// # Errors
 ///

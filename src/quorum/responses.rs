@@ -1,4 +1,4 @@
-//! Answers that are awaited for a limited time only.
+//! Responses that are awaited for a limited time only.
 
 use std::{
     mem,
@@ -6,35 +6,35 @@ use std::{
     time::Instant,
 };
 
-/// A slot for the answers of each thread, of which at most one is awaited.
+/// A slot for the responses of each thread, of which at most one is awaited.
 ///
-/// An answer may hold a lock. So if nobody awaits it any more, it goes back to the thread that has it, which may block.
-pub(super) struct Answers<A> {
+/// A response may hold a lock. So if nobody awaits it any more, it goes back to the thread that has it, which may block.
+pub(super) struct Responses<A> {
     slots: Mutex<Vec<Slot<A>>>,
-    answered: Condvar,
+    responded: Condvar,
 }
 
 enum Slot<A> {
     Idle,
     Awaited,
-    Answered(A),
+    Responded(A),
     Abandoned,
     /// Its thread has ended.
     Gone,
 }
 
-/// What became of an answer that is not awaited any more.
+/// What became of a response that is not awaited any more.
 pub(super) enum Late<A> {
     /// It has come at the last moment.
-    Answer(A),
+    Response(A),
     /// Its thread still works on it.
     Stray,
     Gone,
 }
 
-impl<A> Answers<A> {
+impl<A> Responses<A> {
     pub(super) fn new() -> Self {
-        Self { slots: Mutex::new(Vec::new()), answered: Condvar::new() }
+        Self { slots: Mutex::new(Vec::new()), responded: Condvar::new() }
     }
 
     /// A slot for another thread.
@@ -58,18 +58,18 @@ impl<A> Answers<A> {
         matches!(self.lock()[slot], Slot::Abandoned)
     }
 
-    /// Returns the answer if it is not awaited any more.
-    pub(super) fn answer(&self, slot: usize, answer: A) -> Result<(), A> {
+    /// Returns the response if it is not awaited any more.
+    pub(super) fn response(&self, slot: usize, response: A) -> Result<(), A> {
         let slot = &mut self.lock()[slot];
         if !matches!(slot, Slot::Awaited) {
-            return Err(answer);
+            return Err(response);
         }
-        *slot = Slot::Answered(answer);
-        self.answered.notify_all();
+        *slot = Slot::Responded(response);
+        self.responded.notify_all();
         Ok(())
     }
 
-    /// Waits for any answer, and returns it with its slot. `None`: there is none until then.
+    /// Waits for any response, and returns it with its slot. `None`: there is none until then.
     pub(super) fn next(&self, until: Option<Instant>) -> Option<(usize, A)> {
         let mut slots = self.lock();
         loop {
@@ -77,22 +77,22 @@ impl<A> Answers<A> {
                 return Some(found);
             }
             let Some(until) = until else {
-                slots = self.answered.wait(slots).unwrap_or_else(PoisonError::into_inner);
+                slots = self.responded.wait(slots).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return None;
             }
-            slots = self.answered.wait_timeout(slots, left).unwrap_or_else(PoisonError::into_inner).0;
+            slots = self.responded.wait_timeout(slots, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
-    /// The answer is not awaited any more.
+    /// The response is not awaited any more.
     pub(super) fn abandon(&self, slot: usize) -> Late<A> {
         let slot = &mut self.lock()[slot];
         match slot.take() {
-            Some(answer) => Late::Answer(answer),
+            Some(response) => Late::Response(response),
             None if matches!(slot, Slot::Gone) => Late::Gone,
             None => {
                 *slot = Slot::Abandoned;
@@ -101,11 +101,11 @@ impl<A> Answers<A> {
         }
     }
 
-    /// The thread ends. Returns whether its answer was abandoned.
+    /// The thread ends. Returns whether its response was abandoned.
     pub(super) fn leave(&self, slot: usize) -> bool {
         let slot = &mut self.lock()[slot];
         let was_abandoned = matches!(slot, Slot::Abandoned);
-        if !matches!(slot, Slot::Answered(_)) {
+        if !matches!(slot, Slot::Responded(_)) {
             *slot = Slot::Gone;
         }
         was_abandoned
@@ -119,7 +119,7 @@ impl<A> Answers<A> {
 impl<A> Slot<A> {
     fn take(&mut self) -> Option<A> {
         match mem::replace(self, Self::Idle) {
-            Self::Answered(answer) => Some(answer),
+            Self::Responded(response) => Some(response),
             other => {
                 *self = other;
                 None
