@@ -39,7 +39,7 @@ pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 /// The implementing types are empty, and the connection is an argument: a driver that borrowed the connection would make the
 /// futures of async callers not `Send` (rust-lang/rust#100013).
 pub(crate) trait Driver<C> {
-    /// Whether a statement can be cancelled, or given up after a time limit.
+    /// Whether a statement can be cancelled, or abandoned after a time limit.
     const IS_ASYNC: bool = false;
 
     /// Sends a query and reads its response. If it fails, what the connection has prepared is dropped.

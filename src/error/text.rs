@@ -63,7 +63,7 @@ pub(crate) fn stray(expected: ConnectionId, ended: bool, failed: bool) -> String
 }
 
 pub(crate) fn left_open(name: &LockName, depth: Option<u32>) -> String {
-    let (levels, cure) = match depth {
+    let (levels, fix) = match depth {
         Some(depth) => (format!("depth {depth}"), "commit it before the section ends (`conn.transaction`)"),
         None => {
             let in_error = "Diesel's transaction manager is in error".to_owned();
@@ -71,7 +71,7 @@ pub(crate) fn left_open(name: &LockName, depth: Option<u32>) -> String {
         }
     };
     format!(
-        "section on named lock `{name}` left a transaction open ({levels}): it was rolled back before the release; {cure}"
+        "section on named lock `{name}` left a transaction open ({levels}): it was rolled back before the release; {fix}"
     )
 }
 

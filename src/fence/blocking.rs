@@ -57,7 +57,7 @@ pub fn next_token<C: AnyConnection>(
 /// the next holder waits, and then sees what was written. Other checks of this lock wait, too. If the newer token comes from another node of a
 /// Galera cluster, nobody waits: this transaction fails, at the latest at its `COMMIT`. Two round trips if the check passes.
 ///
-/// Transactions that check several locks may wait for each other in a circle. The server ends that with an error (Diesel's
+/// Transactions that check several locks may deadlock. The server ends that with an error (Diesel's
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid it, always check in the same order. The
 /// account needs the right to update the table, because the check is counted there.
 ///

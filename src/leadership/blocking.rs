@@ -142,8 +142,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
 
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once.
     ///
-    /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// given up 10 seconds after its response was due. Both run on a thread, which stays behind until the operating system ends the call.
+    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout. A wait for the lock is
+    /// abandoned 10 seconds after its response was due. Both run on a thread, which stays behind until the operating system ends the call.
     ///
     /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
     /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a
@@ -359,7 +359,7 @@ impl<C: AnyConnection> Leadership<C> {
     }
 
     /// Releases the lock and waits for the server's confirmation. Within milliseconds, the server gives the lock to one of the candidates.
-    /// On a network that goes silent, this waits only until the lock counts as lost.
+    /// In a network partition, this waits only until the lock counts as lost.
     ///
     /// # Errors
     ///

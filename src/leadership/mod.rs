@@ -29,7 +29,7 @@
 //! | its session is killed, or the server restarts | at once | within a third of the [idle limit](LeaderElection::idle_limit) |
 //! | its server becomes read-only | at once, on the new primary | within a third of the idle limit |
 //! | its process is stopped (`SIGSTOP`) | after the idle limit | at once, when it runs again |
-//! | its network goes silent, or its host loses its power | after the idle limit | before that |
+//! | its network is partitioned, or its host loses its power | after the idle limit | before that |
 //!
 //! # What it does not promise
 //!

@@ -106,8 +106,8 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once. The future may be dropped at any
     /// moment.
     ///
-    /// **A connection is not bounded by `timeout`.** It is given up after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// given up 10 seconds after its response was due.
+    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout. A wait for the lock is
+    /// abandoned 10 seconds after its response was due.
     /// Give the candidates a pool, or connections, of their own.
     ///
     /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the

@@ -217,7 +217,7 @@ impl NamedLock {
         self
     }
 
-    /// Sets how long the server waits for this client during the section before it gives up the session and its locks.
+    /// Sets how long the server waits for this client during the section before it closes the session and frees its locks.
     ///
     /// Defaults to no limit: the session's own timeouts apply.
     ///

@@ -56,7 +56,7 @@ impl Watch {
     /// Once `true`, it stays `true`. The section then returns [`Lost`](crate::NamedLockError::Lost), even if the session turns out to
     /// live. So stop computing.
     ///
-    /// `false` is no proof: on a network that goes silent, no ping fails. Compare [`silent_for`](Self::silent_for) with the time that
+    /// `false` is no proof: in a network partition, no ping fails. Compare [`silent_for`](Self::silent_for) with the time that
     /// the server allows.
     #[must_use]
     pub fn is_lost(&self) -> bool {

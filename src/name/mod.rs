@@ -242,7 +242,7 @@ fn check(name: &str) -> Result<(), InvalidName> {
     }
 }
 
-/// Puts names in the order in which every section acquires them, so that no two sections wait for each other in a circle.
+/// Puts names in the order in which every section acquires them, so that no two sections deadlock.
 ///
 /// Letter case comes second: if two names are one lock on MySQL, both sections acquire it at the same place.
 pub(crate) fn in_locking_order(mut names: Vec<LockName>) -> Result<Vec<LockName>, InvalidName> {

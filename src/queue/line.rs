@@ -7,7 +7,7 @@ use std::{
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, ThreadId, current, has_passed, lock, wait};
 
-/// One line for each key. The owner of the turn may pass a baton to the next entry. A clone is the same queue.
+/// One line for each key. The owner of the turn may pass a hand-off to the next entry. A clone is the same queue.
 pub(crate) struct Queue<K, B, W: Waits = Threads>(Arc<Mutex<Lines<K, B, W>>>);
 
 /// An entry of a line, which can be called.
@@ -46,13 +46,13 @@ struct Line<B, W: Waits> {
     /// The session that holds the lock in this turn. `None` until it has acquired the lock.
     holder: Option<u64>,
     /// Passed to the new owner of the turn, who has not picked it up yet.
-    baton: Option<B>,
+    hand_off: Option<B>,
     waiting: BTreeMap<u64, Waiter<W>>,
 }
 
 struct Waiter<W: Waits> {
     who: W::Who,
-    takes_baton: bool,
+    takes_hand_off: bool,
     called: Arc<W::Notice>,
 }
 
@@ -64,16 +64,16 @@ pub(crate) enum NoTurn {
     /// This same thread already has the turn.
     OwnTurn,
     /// The current owner is waiting, directly or indirectly, for a turn that this thread owns.
-    Circle,
+    Deadlock,
 }
 
 impl<K: Eq + Hash + Clone, B> Queue<K, B> {
-    /// Waits for the turn, with which a baton may come. `takes_baton` says whether this thread can use a baton.
+    /// Waits for the turn, with which a hand-off may come. `takes_hand_off` says whether this thread can use a hand-off.
     pub(crate) fn enter(
         &self,
         key: &K,
         deadline: Deadline,
-        takes_baton: bool,
+        takes_hand_off: bool,
     ) -> Result<(Turn<K, B>, Option<B>), NoTurn> {
         let me = current().id();
         let mut lines = lock(&self.0);
@@ -82,9 +82,9 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
         if lines.begin(key, me, ticket) {
             return Ok((Turn::new(self, key, ticket), None));
         }
-        lines.refuse_circle(key, me)?;
+        lines.refuse_deadlock(key, me)?;
         let called = Arc::new(Condvar::new());
-        lines.line(key).waiting.insert(ticket, Waiter { who: me, takes_baton, called: called.clone() });
+        lines.line(key).waiting.insert(ticket, Waiter { who: me, takes_hand_off, called: called.clone() });
         loop {
             let (guard, timed_out) = wait(&called, lines, deadline);
             lines = guard;
@@ -92,7 +92,7 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
             let line = lines.line(key);
             // Checked first: a thread that is called at the last moment has the turn, and must use it or pass it on.
             if line.ticket == ticket {
-                return Ok((Turn::new(self, key, ticket), line.baton.take()));
+                return Ok((Turn::new(self, key, ticket), line.hand_off.take()));
             }
             if timed_out {
                 line.waiting.remove(&ticket);
@@ -112,7 +112,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
         &self,
         key: &K,
         who: W::Who,
-        takes_baton: bool,
+        takes_hand_off: bool,
         called: Arc<W::Notice>,
     ) -> Result<Turn<K, B, W>, Place<K, B, W>> {
         let mut lines = lock(&self.0);
@@ -120,7 +120,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
         if lines.begin(key, who, ticket) {
             return Ok(Turn::new(self, key, ticket));
         }
-        lines.line(key).waiting.insert(ticket, Waiter { who, takes_baton, called });
+        lines.line(key).waiting.insert(ticket, Waiter { who, takes_hand_off, called });
         Err(Place { queue: self.clone(), key: key.clone(), ticket, is_left: false })
     }
 
@@ -152,7 +152,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
         let free = !self.by_key.contains_key(key);
         if free {
             let line =
-                Line { turn: Some(turn), ticket, expiry: None, holder: None, baton: None, waiting: BTreeMap::new() };
+                Line { turn: Some(turn), ticket, expiry: None, holder: None, hand_off: None, waiting: BTreeMap::new() };
             self.by_key.insert(key.clone(), line);
         }
         free
@@ -178,7 +178,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
     }
 
     /// Gives the turn to the next entry, and returns it to be notified. Removes the line if it is empty.
-    fn call_next(&mut self, key: &K, baton: Option<B>) -> Option<Arc<W::Notice>> {
+    fn call_next(&mut self, key: &K, hand_off: Option<B>) -> Option<Arc<W::Notice>> {
         let line = self.line(key);
         let Some((ticket, next)) = line.waiting.pop_first() else {
             self.by_key.remove(key);
@@ -188,11 +188,11 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
         line.ticket = ticket;
         line.expiry = None;
         line.holder = None;
-        line.baton = baton;
+        line.hand_off = hand_off;
         Some(next.called)
     }
 
-    fn refuse_circle(&mut self, key: &K, me: W::Who) -> Result<(), NoTurn> {
+    fn refuse_deadlock(&mut self, key: &K, me: W::Who) -> Result<(), NoTurn> {
         let mut in_front = self.line(key).turn;
         if in_front == Some(me) {
             return Err(NoTurn::OwnTurn);
@@ -201,11 +201,11 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
         if self.by_key.values().all(|line| line.turn != Some(me)) {
             return Ok(());
         }
-        // This ends, because a thread waits in one line at most, and the threads that are already in line are in no circle.
+        // This ends, because a thread waits in one line at most, and the threads that are already in line are in no deadlock.
         while let Some(line) = in_front.and_then(|who| self.by_key.values().find(|line| line.has_waiting(who))) {
             in_front = line.turn;
             if in_front == Some(me) {
-                return Err(NoTurn::Circle);
+                return Err(NoTurn::Deadlock);
             }
         }
         Ok(())
@@ -213,8 +213,8 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
 }
 
 impl<B, W: Waits> Line<B, W> {
-    fn next_takes_baton(&self) -> bool {
-        self.waiting.values().next().is_some_and(|next| next.takes_baton)
+    fn next_takes_hand_off(&self) -> bool {
+        self.waiting.values().next().is_some_and(|next| next.takes_hand_off)
     }
 
     fn has_waiting(&self, who: W::Who) -> bool {
@@ -222,7 +222,7 @@ impl<B, W: Waits> Line<B, W> {
     }
 }
 
-/// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn, with the baton.
+/// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn, with the hand-off.
 pub(crate) struct Place<K: Eq + Hash + Clone, B, W: Waits> {
     queue: Queue<K, B, W>,
     key: K,
@@ -231,12 +231,12 @@ pub(crate) struct Place<K: Eq + Hash + Clone, B, W: Waits> {
 }
 
 impl<K: Eq + Hash + Clone, B, W: Waits> Place<K, B, W> {
-    /// Returns the turn if it has come, with the baton that may come with it. Otherwise leaves the line.
+    /// Returns the turn if it has come, with the hand-off that may come with it. Otherwise leaves the line.
     pub(crate) fn take_turn(mut self) -> Option<(Turn<K, B, W>, Option<B>)> {
         self.take_turn_or_leave()
     }
 
-    /// In one step, so that no baton is passed to an entry that gives up.
+    /// In one step, so that no hand-off is passed to an entry that gives up.
     fn take_turn_or_leave(&mut self) -> Option<(Turn<K, B, W>, Option<B>)> {
         self.is_left = true;
         let mut lines = lock(&self.queue.0);
@@ -245,7 +245,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Place<K, B, W> {
             line.waiting.remove(&self.ticket);
             return None;
         }
-        Some((Turn::new(&self.queue, &self.key, self.ticket), line.baton.take()))
+        Some((Turn::new(&self.queue, &self.key, self.ticket), line.hand_off.take()))
     }
 }
 
@@ -254,10 +254,10 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Place<K, B, W> {
         if self.is_left {
             return;
         }
-        let Some((turn, Some(baton))) = self.take_turn_or_leave() else { return };
-        if let Err((turn, baton)) = turn.pass(baton) {
+        let Some((turn, Some(hand_off))) = self.take_turn_or_leave() else { return };
+        if let Err((turn, hand_off)) = turn.pass(hand_off) {
             // The next entry, if any, acquires the lock, so the lock must be free.
-            drop(baton);
+            drop(hand_off);
             drop(turn);
         }
     }
@@ -292,19 +292,19 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
         lock(&self.queue.0).line_of_turn(&self.key, self.ticket).map(access)
     }
 
-    /// Whether there is a next entry that can use a baton. It may leave at any time.
+    /// Whether there is a next entry that can use a hand-off. It may leave at any time.
     pub(crate) fn can_pass(&self) -> bool {
-        self.with_line(|line| line.next_takes_baton()) == Some(true)
+        self.with_line(|line| line.next_takes_hand_off()) == Some(true)
     }
 
-    /// Ends the turn and passes the baton to the next entry. If there is none that can use it, returns both.
-    pub(crate) fn pass(mut self, baton: B) -> Result<(), (Self, B)> {
+    /// Ends the turn and passes the hand-off to the next entry. If there is none that can use it, returns both.
+    pub(crate) fn pass(mut self, hand_off: B) -> Result<(), (Self, B)> {
         let mut lines = lock(&self.queue.0);
-        if !lines.line_of_turn(&self.key, self.ticket).is_some_and(|line| line.next_takes_baton()) {
+        if !lines.line_of_turn(&self.key, self.ticket).is_some_and(|line| line.next_takes_hand_off()) {
             drop(lines);
-            return Err((self, baton));
+            return Err((self, hand_off));
         }
-        let called = lines.call_next(&self.key, Some(baton));
+        let called = lines.call_next(&self.key, Some(hand_off));
         drop(lines);
         self.ended = true;
         called.iter().for_each(|next| W::call(next));

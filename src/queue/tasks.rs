@@ -21,15 +21,15 @@ impl Waits for Tasks {
     }
 }
 
-/// Waits for the turn, with which a baton may come. Returns `None` if it did not come in time.
+/// Waits for the turn, with which a hand-off may come. Returns `None` if it did not come in time.
 pub(crate) async fn enter<K: Eq + Hash + Clone, B>(
     queue: &Queue<K, B, Tasks>,
     key: &K,
     deadline: Deadline,
-    takes_baton: bool,
+    takes_hand_off: bool,
 ) -> Option<(Turn<K, B, Tasks>, Option<B>)> {
     let called = Arc::new(Notify::new());
-    let place = match queue.line_up(key, (), takes_baton, called.clone()) {
+    let place = match queue.line_up(key, (), takes_hand_off, called.clone()) {
         Ok(turn) => return Some((turn, None)),
         Err(place) => place,
     };

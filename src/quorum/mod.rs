@@ -288,9 +288,11 @@ where
         let turn = self.0.queue.enter(name, deadline.instant(), false);
         turn.map(|(turn, _)| turn).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None }.into(),
-            NoTurn::Circle if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None }.into(),
-            // A section that does not wait is in no circle.
-            NoTurn::Circle | NoTurn::TimedOut => NotEntered::TimedOut { attempt: None, deadline },
+            NoTurn::Deadlock if deadline.waits() => {
+                NamedLockError::Deadlock { name: name.clone(), source: None }.into()
+            }
+            // A section that does not wait is in no deadlock.
+            NoTurn::Deadlock | NoTurn::TimedOut => NotEntered::TimedOut { attempt: None, deadline },
         })
     }
 }

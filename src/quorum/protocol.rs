@@ -70,7 +70,7 @@ pub struct Protocol {
     rules: Rules,
     phase: Phase,
     /// The nodes that take part in this attempt. A node that was out stays out until the next attempt: to wait for it later, while
-    /// higher nodes are held, could be a circle.
+    /// higher nodes are held, could be a deadlock.
     live: NodeSet,
     held: NodeSet,
     busy: NodeSet,

@@ -69,7 +69,7 @@ impl Hold {
     ///
     /// # Errors
     ///
-    /// Returns an error if a lock was not acquired. Then nothing is held, and the connection is sound unless the error is
+    /// Returns an error if a lock was not acquired. Then nothing is held, and the connection is healthy unless the error is
     /// [`Broken`](NamedLockError::Broken).
     pub(crate) async fn acquire<D: Driver<C>, C>(
         &mut self,
@@ -102,7 +102,7 @@ impl Hold {
             return Err(error);
         }
         let error = broken(error);
-        log_line::gave_up(&self.names, &error);
+        log_line::killed_session(&self.names, &error);
         Err(error)
     }
 

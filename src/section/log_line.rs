@@ -52,7 +52,7 @@ pub(crate) fn hand_off_unclaimed(hold: &Hold, released: &Result<(), NamedLockErr
 }
 
 /// The session was killed, unless its server is gone.
-pub(crate) fn gave_up(names: &Names, error: &NamedLockError) {
+pub(crate) fn killed_session(names: &Names, error: &NamedLockError) {
     warn!(target: TARGET, "{names}: killed the session, because it may have been granted the lock: {error}{}", cause(error));
 }
 

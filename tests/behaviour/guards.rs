@@ -57,13 +57,13 @@ fn a_guard_is_two_round_trips_on_a_warm_connection() {
 }
 
 #[test]
-fn a_lock_is_free_and_the_connection_sound_after_its_guard_was_dropped() {
+fn a_lock_is_free_and_the_connection_healthy_after_its_guard_was_dropped() {
     let (pool, name) = (pool_of_one(), fresh("guard_drop"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     assert_eq!(holder(&name), Some(own(&guard)));
     drop(guard);
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"), "the panic is resumed unchanged");
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_thread_that_ends_drops_its_guard() {
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     thread::spawn(move || assert!(guard.names().len() == 1)).join().unwrap();
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_guard_whose_session_was_killed_says_so_and_its_pool_replaces_the_connection
     assert!(matches!(failed.error, NamedLockError::Lost { .. }), "{failed:?}");
     drop(failed);
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
     assert_ne!(id(&mut pool.get().unwrap()), own);
 }
 

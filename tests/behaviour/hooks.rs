@@ -51,7 +51,7 @@ fn lock_is_free_after_a_hook_panics_at_the_acquire_or_at_the_release() {
         assert!(section_with_bomb(&mut conn, &name, countdown, false), "the panic is resumed");
         assert_free_soon(&name);
         drop(conn);
-        assert_sound(&pool, &name);
+        assert_healthy(&pool, &name);
     }
 }
 
@@ -76,6 +76,6 @@ fn lock_is_free_after_a_hook_that_panics_at_every_statement() {
         assert!(section_with_bomb(&mut conn, &name, countdown, true), "the panic is resumed");
         assert_free_soon(&name);
         drop(conn);
-        assert_sound(&pool, &name);
+        assert_healthy(&pool, &name);
     }
 }

@@ -45,7 +45,7 @@ fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
             assert!(catch_unwind(AssertUnwindSafe(inner)).is_err(), "there was no deadlock");
             conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
             let again: Result<_, NamedLockError> = conn.with_named_lock(&third, SOON, |_| Ok(()));
-            again.expect("a section on a sound connection");
+            again.expect("a section on a healthy connection");
             drop(other);
             Ok::<_, NamedLockError>(())
         });

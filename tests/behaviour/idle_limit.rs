@@ -102,7 +102,7 @@ fn the_next_waiter_gets_it_in_time(name: &str, section: impl FnOnce(&Proxy, &(dy
     thread::scope(|scope| {
         let network = &network;
         let vanish = move || {
-            network.silence();
+            network.partition();
             tell.send(()).unwrap();
         };
         let vanished = scope.spawn(move || section(network, &vanish));
@@ -193,7 +193,7 @@ fn a_host_that_vanishes_while_it_waits_is_granted_the_lock_and_keeps_it_for_the_
     thread::scope(|scope| {
         let vanished = scope.spawn(|| bounded(&name).run(&mut conn, |_| Outcome::Ok(())));
         wait_until_waiting(own);
-        network.silence();
+        network.partition();
         // Behind it in the server's queue.
         let next = scope.spawn(|| next.with_named_lock(&name, SOON, |_| Outcome::Ok(Instant::now())));
         wait_until_waiting(id_of_next);
@@ -310,7 +310,7 @@ fn a_session_whose_timeouts_can_not_be_restored_is_killed() {
     assert_eq!(outcome.unwrap(), "precious", "it was alone to the end");
     wait_until("the session to be ended", || !is_alive(own));
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn a_session_whose_timeouts_were_shortened_in_vain_is_killed() {
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"the hook's own panic"));
     wait_until("the session to be ended", || !is_alive(own));
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]

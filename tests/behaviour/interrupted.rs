@@ -70,7 +70,7 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
     }
     assert_eq!(holder(&name), Some(elsewhere.id));
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 /// MySQL's `max_execution_time` does not: see `session_settings`.

@@ -29,7 +29,7 @@ fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     assert_eq!(id(&mut conn), session);
     // Neither in a transaction, nor marked broken.
     let again: Result<_, Error> = lock.run_transaction(&mut conn, |_| Ok(()));
-    again.expect("a connection that is sound");
+    again.expect("a connection that is healthy");
     told
 }
 

@@ -74,7 +74,7 @@ fn a_pooled_connection_is_kept_alive_also_in_a_transaction() {
         }))
     });
     assert!(!outcome.unwrap());
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 fn wait_for_pings(session: u64, count: usize) {
@@ -134,7 +134,7 @@ fn a_session_killed_during_the_computation_is_noticed_by_it_and_lost() {
     }));
     assert_eq!(value, "precious");
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -220,12 +220,12 @@ fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
     assert_free_soon(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 /// Nothing fails then, but the time since the last response grows. The pings end when the network does.
 #[test]
-fn on_a_network_that_goes_silent_the_computation_sees_for_how_long() {
+fn in_a_network_partition_the_computation_sees_for_how_long() {
     let (network, name) = (Proxy::to(server()), fresh("silent"));
     let mut conn = DbConnection::establish(network.url()).unwrap();
     let bound = Duration::from_millis(300);
@@ -233,7 +233,7 @@ fn on_a_network_that_goes_silent_the_computation_sees_for_how_long() {
         conn.keep_alive_while(OFTEN, |watch| {
             let start = Instant::now();
             wait_until("responses", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
-            network.silence();
+            network.partition();
             wait_until("the silence to be seen", || watch.silent_for() > bound);
             assert!(!watch.is_lost());
             network.close();

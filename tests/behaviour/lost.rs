@@ -39,7 +39,7 @@ fn a_session_killed_during_the_work_is_lost_and_the_pool_replaces_it() {
     }
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 /// A `KILL` as text is left. It frees the lock although no pool closes the connection.
@@ -81,7 +81,7 @@ fn the_error_of_work_whose_session_was_killed_wins() {
     assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");
     assert_free_soon(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_session_killed_in_a_transaction_of_the_work_is_lost() {
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_panic_after_the_session_was_killed_is_resumed() {
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert_free_soon(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_closure_that_releases_the_lock_by_hand_loses_it() {
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
     assert_eq!(id(&mut pool.get().unwrap()), before, "the session has done nothing wrong");
 }
 
@@ -160,7 +160,7 @@ fn a_connection_swapped_in_the_closure_is_reported_and_the_stray_session_killed(
     }
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_connection_replaced_in_the_closure_is_reported() {
     );
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_connection_whose_server_is_gone_is_refused_and_the_pool_replaces_it() {
         let outcome: Outcome<()> = lock.run(&mut conn, |_| unreachable!("refused"));
         assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
         drop(conn);
-        assert_sound(&pool, &name);
+        assert_healthy(&pool, &name);
     }
 }
 

@@ -200,7 +200,7 @@ fn a_wait_is_a_timeout_also_in_a_session_that_keeps_no_errors() {
 /// MariaDB's error says what it is by its SQLSTATE, too. MySQL's (3058) has a number only, which such a session does not tell, so
 /// that there it is `Interrupted`. Both are transient, and the lock is free.
 #[test]
-fn a_circle_is_reported_also_in_a_session_that_keeps_no_errors() {
+fn a_deadlock_is_reported_also_in_a_session_that_keeps_no_errors() {
     let (a, b, both_hold) = (fresh("no_errors_a"), fresh("no_errors_b"), Barrier::new(2));
     let (mut one, mut other) = (connect(), connect());
     for conn in [&mut one, &mut other] {
@@ -214,13 +214,13 @@ fn a_circle_is_reported_also_in_a_session_that_keeps_no_errors() {
                 conn.with_named_lock(&*b, SOON, |_| Outcome::Ok(()))
             })
         });
-        let closes_the_circle = other.with_named_lock(&*b, SOON, |conn| {
+        let closes_the_deadlock = other.with_named_lock(&*b, SOON, |conn| {
             both_hold.wait();
             // Of two that begin to wait at the same moment, a server may refuse both.
             wait_until_waiting(id_of_one);
             conn.with_named_lock(&*a, SOON, |_| Outcome::Ok(()))
         });
-        [waits.join().unwrap(), closes_the_circle]
+        [waits.join().unwrap(), closes_the_deadlock]
     });
     let failed: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
     let [error] = failed.as_slice() else { panic!("{failed:?}") };

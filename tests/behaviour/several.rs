@@ -32,7 +32,7 @@ fn all_are_held_during_the_work_and_free_after() {
     assert_eq!(outcome.unwrap(), [Some(own); 3]);
     names.iter().for_each(|name| assert_free(name));
     drop(conn);
-    assert_sound(&pool, &names[0]);
+    assert_healthy(&pool, &names[0]);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn names_in_different_case_are_taken_at_the_same_place() {
     assert_eq!(folded(&mixed), ["a", "b"]);
 }
 
-/// Else two sections could take "the same" lock at different places, and wait for each other in a circle.
+/// Else two sections could take "the same" lock at different places, and deadlock.
 #[test]
 fn names_that_mysql_takes_for_one_are_ordered_as_one() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İX", "ix"), ("ÄÖÜ", "äöü")] {
@@ -107,7 +107,7 @@ fn a_partial_acquire_is_undone_and_the_error_names_the_lock_that_was_busy() {
     assert_free(&names[0]);
     assert_free(&names[1]);
     drop(conn);
-    assert_sound(&pool, &names[0]);
+    assert_healthy(&pool, &names[0]);
 }
 
 #[test]
@@ -200,5 +200,5 @@ fn a_session_killed_during_the_work_loses_them_all() {
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     names.iter().for_each(|name| assert_free(name));
     drop(conn);
-    assert_sound(&pool, &names[0]);
+    assert_healthy(&pool, &names[0]);
 }

@@ -112,7 +112,7 @@ fn a_row_lock_that_times_out_inside_the_section_is_the_works_error_and_the_secti
     assert!(matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..)))), "{outcome:?}");
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn a_timeout_leaves_the_connection_as_good_as_it_was() {
     outcome.unwrap();
     assert_eq!(id(&mut conn), before);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 /// On MySQL, an acquire that ends by its time limit may still hold the lock, if the grant comes at that very

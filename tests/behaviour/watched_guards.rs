@@ -200,7 +200,7 @@ fn a_watched_guard_that_is_dropped_releases() {
     let (pool, name) = (pool_of_one(), fresh("watched_drop"));
     drop(guard_on(pool.get().unwrap(), &name).keep_alive(ONCE).unwrap());
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_watched_guard_that_is_dropped_by_a_panic_releases() {
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
     kill(own);
     assert!(watched.lost(SOON));
     drop(watched);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
     assert_ne!(id(&mut pool.get().unwrap()), own);
 }
 
@@ -263,13 +263,13 @@ fn a_session_that_did_not_respond_is_lost_though_it_lives() {
 
 /// Nothing fails then. From the session's `wait_timeout` on, the server may have given the lock to somebody else.
 #[test]
-fn on_a_network_that_goes_silent_the_loss_is_reported_after_the_wait_timeout_and_a_drop_does_not_hang() {
+fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop_does_not_hang() {
     let (network, name) = (Proxy::to(server()), fresh("watched_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let watched = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = watched.keep_alive(OFTEN).unwrap();
-    assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network speaks");
-    network.silence();
+    assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network recovers");
+    network.partition();
     let silent = Instant::now();
     assert!(watched.lost(SOON));
     assert!(watched.silent_for() >= WAIT_TIMEOUT && silent.elapsed() < SOON, "{watched:?}");
@@ -282,7 +282,7 @@ fn on_a_network_that_goes_silent_the_loss_is_reported_after_the_wait_timeout_and
 
 /// So the release has no response, not a ping.
 #[test]
-fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
+fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
     let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
@@ -290,7 +290,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
     let watched = guard.keep_alive(WAIT_TIMEOUT / 3).unwrap();
     let mut before = Duration::ZERO;
     wait_until("a ping to be responded", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
-    network.silence();
+    network.partition();
     let (dropped, is_dropped) = mpsc::channel();
     thread::spawn(move || {
         drop(watched);
@@ -303,12 +303,12 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_that_goes_silent() {
 }
 
 #[test]
-fn a_loss_that_was_reported_stays_one_when_the_network_speaks_again() {
+fn a_loss_that_was_reported_stays_one_when_the_network_recovers() {
     let (network, name) = (Proxy::to(server()), fresh("watched_again"));
     let guard = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = guard.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = guard.keep_alive(OFTEN).unwrap();
-    network.silence();
+    network.partition();
     assert!(watched.lost(SOON));
     network.resume();
     assert!(watched.is_lost());

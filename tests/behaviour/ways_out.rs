@@ -31,7 +31,7 @@ fn lock_is_free_after_ok() {
     assert_eq!(value.unwrap(), 7);
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn lock_is_free_after_an_error_of_the_work_and_the_error_is_the_works_own() {
     assert!(matches!(outcome, Err(NamedLockError::Database(Error::DatabaseError(..)))), "{outcome:?}");
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn lock_is_free_after_an_early_return_from_the_work() {
     assert_eq!(outcome.unwrap(), 1);
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn lock_is_free_after_a_panic_in_the_work() {
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"), "the panic is resumed unchanged");
     assert_free(&name);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn lock_is_free_after_a_panic_that_is_caught_inside_the_checkout() {
     let again: Outcome<_> = conn.with_named_lock(&name, SOON, |_| Ok(()));
     again.unwrap();
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_panic_in_a_transaction_rolls_back_before_the_release() {
     assert_free(&name);
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_section_of_another_name_may_be_nested() {
     outcome.unwrap();
     assert_free(&outer);
     drop(conn);
-    assert_sound(&pool, &outer);
+    assert_healthy(&pool, &outer);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_panic_in_a_nested_section_frees_both_locks() {
     assert_free(&outer);
     assert_free(&inner);
     drop(conn);
-    assert_sound(&pool, &outer);
+    assert_healthy(&pool, &outer);
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn re_entry_is_refused_and_the_outer_section_continues() {
     outer.unwrap();
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn re_entry_that_is_allowed_keeps_the_lock_until_the_outer_section_ends() {
     assert_eq!(outcome.unwrap(), 3);
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn a_panic_in_a_re_entrant_section_frees_the_lock() {
     assert!(unwound.is_err());
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_lock_that_the_closure_acquired_once_more_by_hand_is_freed() {
     assert_eq!(outcome.unwrap(), (Some(1), Some(1), Some(1)));
     assert_free(&name);
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_release() {
     assert_free(&name);
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
     drop(conn);
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
     assert_eq!(id(&mut pool.get().unwrap()), before, "the connection is as good as it was");
 }
 

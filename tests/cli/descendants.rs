@@ -39,7 +39,7 @@ pub fn assert_still_held(name: &str) {
 }
 
 fn await_ping(proxy: &Proxy) {
-    proxy.silence();
+    proxy.partition();
     proxy.until_withheld();
     proxy.resume();
 }
@@ -109,7 +109,7 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 fn a_host_that_vanishes_kills_its_work_before_it_loses_the_lock() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "9", "--grace", "1h", "./job"]);
-    proxy.silence();
+    proxy.partition();
     assert_eq!(get_lock(&mut connect(), &name, 240), Some(1));
     assert!(!is_running(step), "the lock was free while the work ran");
     proxy.close();

@@ -236,7 +236,7 @@ mod slow {
         };
         let mut runs =
             [start(&jobs[0], "--once-for v1"), start(&jobs[1], "--require-writable"), start(&jobs[2], "--shared")];
-        proxy.silence();
+        proxy.partition();
         runs[0].close_input();
         sleep(Duration::from_secs(20));
         proxy.resume();

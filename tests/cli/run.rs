@@ -187,7 +187,7 @@ fn a_server_that_goes_silent_does_not_prolong_the_wait_for_ever() {
     assert_eq!(get_lock(&mut holder, "busy", 0), Some(1));
     let mut program = Program::start(&mut tool_at(proxy.url(), &["run", "--name", "busy", "-w", "15", "true"]));
     wait_until_waiting_on(&server);
-    proxy.silence();
+    proxy.partition();
     let ended = program.finish();
     assert_eq!(ended.status, 69);
     assert_one_sentence(&ended.stderr, "the server does not respond");

@@ -1,4 +1,4 @@
-//! Sessions that wait for each other in a circle.
+//! Sessions that deadlock.
 
 use std::{sync::Barrier, thread};
 
@@ -13,9 +13,9 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The server sees the circle and chooses one of them; the other one gets both locks.
+        // The server sees the deadlock and chooses one of them; the other one gets both locks.
         scenario("deadlock_between_named_locks", deadlock_between_named_locks, &[Ok, Deadlock]).pool(&[Kept]),
-        // Of this circle the server sees two halves, neither of them a circle: only a timeout ends it. The section's is
+        // The server sees only two halves of this wait cycle: only a timeout ends it. The section's is
         // `innodb_lock_wait_timeout`, so its work fails; the other one waits for the named lock, and gets it.
         scenario("deadlock_between_a_named_lock_and_a_row", deadlock_with_a_row, &[WorkFailed])
             .since("the other's release")

@@ -43,7 +43,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .server(Fate::Killed),
         scenario("guard_server_stopped", server_stopped, &[Ok]).pool(&[Kept]).server(Fate::Stopped),
         scenario("guard_network_reset", network_reset, &[Lost]).free_within(SOON).since("the reset").pool(&[Replaced]),
-        scenario("guard_network_silent_then_resumed", network_silent, &[Lost])
+        scenario("guard_network_partition_then_resumed", network_partition, &[Lost])
             .free_within(FREE_WHEN_IDLE)
             .since("the silence (idle limit 10 s)")
             .pool(&[Replaced]),
@@ -134,12 +134,12 @@ fn network_reset(stage: &Stage) {
     stage.free_and_serves(conn, &pool);
 }
 
-fn network_silent(stage: &Stage) {
+fn network_partition(stage: &Stage) {
     let (network, pool) = through_a_network(stage);
     let (conn, _) = stage.checkout(&pool);
     let conn = guarded(stage, &stage.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
         let silent = Instant::now();
-        network.silence();
+        network.partition();
         until_lost(stage, watched);
         stage.free_since(silent);
         network.resume();

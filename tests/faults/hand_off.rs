@@ -33,8 +33,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
         // Nothing is handed on before the server has responded.
-        scenario("network_silent_at_the_hand_off_then_resumed", silent_then_resumed, &[Ok]).pool(&[Kept]),
-        scenario("network_silent_at_the_hand_off_then_closed", silent_then_closed, &[Lost, Ok])
+        scenario("network_partition_at_the_hand_off_then_resumed", partition_then_resumed, &[Ok]).pool(&[Kept]),
+        scenario("network_partition_at_the_hand_off_then_closed", partition_then_closed, &[Lost, Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
         scenario("network_reset_at_the_hand_off", reset, &[Lost, Ok]).free_within(SOON).pool(&[Replaced]),
@@ -140,20 +140,20 @@ fn silent(stage: &Stage, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Lock
             stage.check(stage.holder() == Some(own), "the session holds the lock no more");
             meanwhile(&network, &locks);
         });
-        two_in_line(stage, &locks, timeout, |_| network.silence(), |_| ());
+        two_in_line(stage, &locks, timeout, |_| network.partition(), |_| ());
     });
     stage.free_now();
     stage.serves(&pool);
 }
 
-fn silent_then_resumed(stage: &Stage) {
+fn partition_then_resumed(stage: &Stage) {
     silent(stage, PATIENCE, |network, locks| {
         stage.check(waiting(stage, locks) == 1, "the next one did not wait for the response");
         network.resume();
     });
 }
 
-fn silent_then_closed(stage: &Stage) {
+fn partition_then_closed(stage: &Stage) {
     silent(stage, PATIENCE, |network, _| network.close());
 }
 

@@ -1,4 +1,4 @@
-//! A network that goes silent, closes or resets.
+//! A network that is partitioned, closed or reset.
 
 use std::{
     thread,
@@ -22,18 +22,20 @@ pub const WAIT_TIMEOUT_OF_ONE_SECOND: Duration = WAIT_TIMEOUT.saturating_add(SOO
 pub fn scenarios() -> Vec<Scenario> {
     vec![
         // The section waits for the response to its release, for as long as the silence lasts: nothing is said too early.
-        scenario("network_silent_while_holding_then_resumed", silent_while_holding_then_resumed, &[Ok]).pool(&[Kept]),
-        scenario("network_silent_while_holding_then_closed", silent_while_holding_then_closed, &[Lost])
+        scenario("network_partition_while_holding_then_resumed", partition_while_holding_then_resumed, &[Ok])
+            .pool(&[Kept]),
+        scenario("network_partition_while_holding_then_closed", partition_while_holding_then_closed, &[Lost])
             .free_within(SOON)
             .since("the close")
             .pool(&[Replaced]),
         // As of a host that died: the server learns it only from its own timeouts.
-        scenario("network_silent_to_the_server_for_ever", silent_to_the_server_for_ever, &[Lost])
+        scenario("network_partition_to_the_server_for_ever", partition_to_the_server_for_ever, &[Lost])
             .free_within(WAIT_TIMEOUT_OF_ONE_SECOND)
             .since("the silence (wait_timeout 1 s)")
             .pool(&[Replaced]),
-        scenario("network_silent_while_waiting_then_resumed", silent_while_waiting_then_resumed, &[Ok]).pool(&[Kept]),
-        scenario("network_silent_at_the_grant_then_closed", silent_at_the_grant_then_closed, &[Broken])
+        scenario("network_partition_while_waiting_then_resumed", partition_while_waiting_then_resumed, &[Ok])
+            .pool(&[Kept]),
+        scenario("network_partition_at_the_grant_then_closed", partition_at_the_grant_then_closed, &[Broken])
             .free_within(SOON)
             .since("the close")
             .pool(&[Replaced]),
@@ -56,13 +58,13 @@ pub fn network(stage: &Stage) -> (Proxy, Connections) {
 }
 
 /// A section whose release does not get through, until `meanwhile` has done something about it.
-fn silent_while_holding(stage: &Stage, meanwhile: impl FnOnce(&Proxy)) {
+fn partition_while_holding(stage: &Stage, meanwhile: impl FnOnce(&Proxy)) {
     let (network, pool) = network(stage);
     let (mut conn, own) = stage.checkout(&pool);
     thread::scope(|scope| {
         let section = scope.spawn(|| {
             stage.section(&stage.lock(), &mut conn, |_| {
-                network.silence();
+                network.partition();
                 Result::Ok(())
             })
         });
@@ -75,19 +77,19 @@ fn silent_while_holding(stage: &Stage, meanwhile: impl FnOnce(&Proxy)) {
     stage.free_and_serves(conn, &pool);
 }
 
-pub fn silent_while_holding_then_resumed(stage: &Stage) {
-    silent_while_holding(stage, Proxy::resume);
+pub fn partition_while_holding_then_resumed(stage: &Stage) {
+    partition_while_holding(stage, Proxy::resume);
 }
 
-pub fn silent_while_holding_then_closed(stage: &Stage) {
-    silent_while_holding(stage, |network| {
+pub fn partition_while_holding_then_closed(stage: &Stage) {
+    partition_while_holding(stage, |network| {
         let closed = Instant::now();
         network.close();
         stage.free_since(closed);
     });
 }
 
-pub fn silent_to_the_server_for_ever(stage: &Stage) {
+pub fn partition_to_the_server_for_ever(stage: &Stage) {
     let (network, pool) = network(stage);
     let (mut conn, own) = stage.checkout(&pool);
     let mut heard = Instant::now();
@@ -106,14 +108,14 @@ pub fn silent_to_the_server_for_ever(stage: &Stage) {
     stage.serves(&pool);
 }
 
-fn silent_while_waiting_then_resumed(stage: &Stage) {
+fn partition_while_waiting_then_resumed(stage: &Stage) {
     let (network, pool) = network(stage);
     let (mut conn, own) = stage.checkout(&pool);
     let mut rival = stage.rival();
     thread::scope(|scope| {
         let section = scope.spawn(|| stage.section(&stage.lock(), &mut conn, |_| Result::Ok(())));
         stage.until_waiting(own);
-        network.silence();
+        network.partition();
         assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
         wait_until("the grant", || stage.holder() == Some(own));
         stage.check(!section.is_finished(), "the section ended without a response from the server");
@@ -123,12 +125,12 @@ fn silent_while_waiting_then_resumed(stage: &Stage) {
     stage.free_and_serves(conn, &pool);
 }
 
-fn silent_at_the_grant_then_closed(stage: &Stage) {
+fn partition_at_the_grant_then_closed(stage: &Stage) {
     let (network, pool) = network(stage);
     let mut rival = stage.rival();
     let (mut conn, _) = stage.checkout(&pool);
     stage.waiting_section(&mut conn, |own| {
-        network.silence();
+        network.partition();
         assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
         wait_until("the grant", || stage.holder() == Some(own));
         let closed = Instant::now();

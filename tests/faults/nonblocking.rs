@@ -53,9 +53,10 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("async_release_killed_beyond_the_bound", release_killed_beyond_the_bound, &[Lost])
             .free_within(SOON)
             .pool(&[Replaced]),
-        scenario("async_network_silent_at_the_release_then_resumed", network_silent_then_resumed, &[Ok]).pool(&[Kept]),
+        scenario("async_network_partition_at_the_release_then_resumed", network_partition_then_resumed, &[Ok])
+            .pool(&[Kept]),
         // Nobody waits longer than 10 s for a response, and then 1 s for the session to be killed.
-        scenario("async_network_silent_at_the_release_for_ever", network_silent_for_ever, &[Lost])
+        scenario("async_network_partition_at_the_release_for_ever", network_partition_for_ever, &[Lost])
             .free_within(SOON)
             .since("the close")
             .pool(&[Replaced]),
@@ -64,7 +65,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the reset")
             .pool(&[Replaced]),
         // The server hears that it is to kill the session as soon as it hears anything.
-        scenario("async_network_silent_and_dropped_in_the_closure", network_silent_and_dropped, &[Dropped])
+        scenario("async_network_partition_and_dropped_in_the_closure", network_partition_and_dropped, &[Dropped])
             .free_within(SOON)
             .since("the end of the silence")
             .pool(&[Replaced]),
@@ -210,11 +211,11 @@ fn through_a_network(stage: &Stage) -> (Proxy, Room<'_>) {
     (network, room)
 }
 
-fn network_silent_then_resumed(stage: &Stage) {
+fn network_partition_then_resumed(stage: &Stage) {
     let (network, room) = through_a_network(stage);
     let (mut conn, own) = room.checkout();
     thread::scope(|scope| {
-        let section = scope.spawn(|| room.section(&mut conn, || network.silence()));
+        let section = scope.spawn(|| room.section(&mut conn, || network.partition()));
         network.until_withheld();
         stage.check(!section.is_finished(), "the section ended without a response from the server");
         stage.check(stage.holder() == Some(own), "the session holds the lock no more");
@@ -225,13 +226,13 @@ fn network_silent_then_resumed(stage: &Stage) {
 }
 
 /// With tokio's clock stopped, time jumps at once to the next moment that a task waits for.
-fn network_silent_for_ever(stage: &Stage) {
+fn network_partition_for_ever(stage: &Stage) {
     let network = Proxy::to(&stage.server);
     let room = Room::with_a_clock_to_stop(stage, network.url());
     let (mut conn, own) = room.checkout();
     let mut began = None;
     room.section(&mut conn, || {
-        network.silence();
+        network.partition();
         tokio::time::pause();
         // Only now: until here, time has passed as on any clock.
         began = Some(tokio::time::Instant::now());
@@ -258,12 +259,12 @@ fn network_reset(stage: &Stage) {
     room.free_and_serves(conn);
 }
 
-fn network_silent_and_dropped(stage: &Stage) {
+fn network_partition_and_dropped(stage: &Stage) {
     let (network, room) = through_a_network(stage);
     let (mut conn, own) = room.checkout();
     let silent = || {
         stage.holder() == Some(own) && {
-            network.silence();
+            network.partition();
             true
         }
     };

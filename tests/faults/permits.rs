@@ -30,12 +30,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn scenarios() -> Vec<Scenario> {
     vec![
         // These wait for timeouts, so they come first.
-        scenario("permit_first_in_line_network_silent_for_ever", head_silent, &[Broken, Ok])
+        scenario("permit_first_in_line_network_partition_for_ever", head_silent, &[Broken, Ok])
             .over(Permit)
             .free_within(WAIT_TIMEOUT + SOON)
             .since("the silence (wait_timeout 10 s)")
             .pool(&[Replaced]),
-        scenario("exclusive_first_in_line_network_silent_for_ever", head_silent, &[Broken, Ok])
+        scenario("exclusive_first_in_line_network_partition_for_ever", head_silent, &[Broken, Ok])
             .over(Exclusive)
             .free_within(TIMEOUT + WAIT_TIMEOUT + SOON)
             .since("the silence (timeout 15 s, wait_timeout 10 s)")
@@ -56,16 +56,20 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the holder's release")
             .pool(&[Kept])
             .server(Fate::Stopped),
-        scenario("permit_network_silent_to_the_server_for_ever", network::silent_to_the_server_for_ever, &[Lost])
+        scenario("permit_network_partition_to_the_server_for_ever", network::partition_to_the_server_for_ever, &[Lost])
             .over(Permit)
             .free_within(WAIT_TIMEOUT_OF_ONE_SECOND)
             .since("the silence (wait_timeout 1 s)")
             .pool(&[Replaced]),
-        scenario("exclusive_network_silent_to_the_server_for_ever", network::silent_to_the_server_for_ever, &[Lost])
-            .over(Exclusive)
-            .free_within(WAIT_TIMEOUT_OF_ONE_SECOND)
-            .since("the silence (wait_timeout 1 s)")
-            .pool(&[Replaced]),
+        scenario(
+            "exclusive_network_partition_to_the_server_for_ever",
+            network::partition_to_the_server_for_ever,
+            &[Lost],
+        )
+        .over(Exclusive)
+        .free_within(WAIT_TIMEOUT_OF_ONE_SECOND)
+        .since("the silence (wait_timeout 1 s)")
+        .pool(&[Replaced]),
         // As with any lock.
         scenario("permit_client_killed_while_holding", client::client_killed_while_holding, &[ProcessKilled])
             .over(Permit)
@@ -91,17 +95,25 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("exclusive_query_killed_during_a_statement", killed::query_killed_during_a_statement, &[WorkFailed])
             .over(Exclusive)
             .pool(&[Kept]),
-        scenario("permit_network_silent_while_holding_then_resumed", network::silent_while_holding_then_resumed, &[Ok])
-            .over(Permit)
-            .pool(&[Kept]),
-        scenario("permit_network_silent_while_holding_then_closed", network::silent_while_holding_then_closed, &[Lost])
-            .over(Permit)
-            .free_within(SOON)
-            .since("the close")
-            .pool(&[Replaced]),
         scenario(
-            "exclusive_network_silent_while_holding_then_closed",
-            network::silent_while_holding_then_closed,
+            "permit_network_partition_while_holding_then_resumed",
+            network::partition_while_holding_then_resumed,
+            &[Ok],
+        )
+        .over(Permit)
+        .pool(&[Kept]),
+        scenario(
+            "permit_network_partition_while_holding_then_closed",
+            network::partition_while_holding_then_closed,
+            &[Lost],
+        )
+        .over(Permit)
+        .free_within(SOON)
+        .since("the close")
+        .pool(&[Replaced]),
+        scenario(
+            "exclusive_network_partition_while_holding_then_closed",
+            network::partition_while_holding_then_closed,
             &[Lost],
         )
         .over(Exclusive)

@@ -36,7 +36,7 @@ pub fn scenarios() -> Vec<Scenario> {
 }
 
 /// In a child: says who it has started under its lock; then releases it, is told that the other process has ended, and says
-/// whether the connection is sound.
+/// whether the connection is healthy.
 pub fn main(arguments: &[String]) {
     let [url, name, _, releases, idle_limit, parent] = arguments else { panic!("{arguments:?}") };
     let mut lock = NamedLock::new(&**name).expect("a valid name").timeout(PATIENCE);
@@ -120,6 +120,6 @@ fn while_the_guard_is_released(stage: &Stage) {
     assert_eq!(client.hear(), "released");
     stage.free_now();
     started.kill();
-    stage.check(client.hear() == "true", "the connection is not sound when the started process has ended");
+    stage.check(client.hear() == "true", "the connection is not healthy when the started process has ended");
     stage.saw(Ok);
 }

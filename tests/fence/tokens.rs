@@ -18,7 +18,7 @@ fn tokens_begin_at_one_and_go_up_by_every_section() {
     let pool = database.pool_of_one();
     assert_eq!(tokens(&mut pool.get().unwrap(), &[&name, &name, &name]), [1, 2, 3]);
     assert_eq!(token(&mut database.connect(), &name), 4, "on another connection");
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
     let outcome = job.clone().idle_limit(3 * SECOND).run_kept_alive(&mut conn, |watch, _| {
         let _reset = scopeguard::guard((), |()| proxy.reset());
-        proxy.silence();
+        proxy.partition();
         assert_free_soon(job.lock_name().as_str());
         assert!(watch.is_lost());
         assert_eq!(ran(&job, &mut database.connect()).attempt, 2);

@@ -80,7 +80,7 @@ fn a_pool_replaces_the_connection_of_a_run_whose_session_is_killed() {
         Ok::<_, JobError>(())
     });
     assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { .. }))), "{outcome:?}");
-    assert_sound(&pool, job.name().as_str());
+    assert_healthy(&pool, job.name().as_str());
     let again = job.run(&mut pool.get().unwrap(), |_| Ok::<_, JobError>(()));
     assert_eq!(again.unwrap(), RAN);
 }

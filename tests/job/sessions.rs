@@ -97,7 +97,7 @@ fn what_others_have_run_is_seen_in_a_transaction_that_raw_sql_has_begun_before()
     }
 }
 
-/// They would wait for each other in a circle, where each keeps what it has locked.
+/// They would deadlock, where each keeps what it has locked.
 #[test]
 fn jobs_in_test_transactions_do_not_wait_for_each_other() {
     let database = database_with_ledger();

@@ -216,7 +216,7 @@ fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
     let leader: Leadership<PooledConnection<Manager>> = election.campaign(SOON).unwrap();
     assert_eq!(pool.state().idle_connections, 0);
     leader.resign().unwrap();
-    assert_sound(&pool, &name);
+    assert_healthy(&pool, &name);
 }
 
 #[test]

@@ -53,11 +53,11 @@ fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
 }
 
 #[test]
-fn a_leader_on_a_network_that_goes_silent_steps_down_before_another_leads() {
+fn a_leader_in_a_network_partition_steps_down_before_another_leads() {
     for _ in 0..3 {
         let (network, name) = (Proxy::to(server()), fresh("silent"));
         let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
-        network.silence();
+        network.partition();
         thread::scope(|scope| {
             let next = scope.spawn(|| candidate(&name).campaign(SOON).unwrap());
             let next = next.join().unwrap();
@@ -74,10 +74,10 @@ fn a_leader_on_a_network_that_goes_silent_steps_down_before_another_leads() {
 }
 
 #[test]
-fn a_leader_that_resigns_on_a_network_that_goes_silent_does_not_wait_for_it() {
+fn a_leader_that_resigns_in_a_network_partition_does_not_wait_for_it() {
     let (network, name) = (Proxy::to(server()), fresh("resigned_silent"));
     let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
-    network.silence();
+    network.partition();
     let (resigned, outcome) = mpsc::channel();
     thread::spawn(move || resigned.send(leader.resign()));
     let lost = outcome.recv_timeout(SOON).expect("it ends when the lock counts as lost");
@@ -86,10 +86,10 @@ fn a_leader_that_resigns_on_a_network_that_goes_silent_does_not_wait_for_it() {
 }
 
 #[test]
-fn a_leader_that_was_deposed_does_not_lead_again_when_the_network_speaks() {
+fn a_leader_that_was_deposed_does_not_lead_again_when_the_network_recovers() {
     let (network, name) = (Proxy::to(server()), fresh("resumed"));
     let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
-    network.silence();
+    network.partition();
     assert!(leader.stepped_down(SOON));
     network.resume();
     assert!(!leader.is_leader());

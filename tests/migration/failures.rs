@@ -59,7 +59,7 @@ fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running(
     }
     drop(conn);
     assert_free_soon(&lock_name(&database));
-    assert_sound(&pool, &lock_name(&database));
+    assert_healthy(&pool, &lock_name(&database));
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn pooled_connections_migrate_and_go_back_without_the_lock() {
     let pool = database.pool_of_one();
     let ran = pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     assert_eq!(texts(ran), ["1", "2", "3"]);
-    assert_sound(&pool, &lock_name(&database));
+    assert_healthy(&pool, &lock_name(&database));
 }
 
 #[test]

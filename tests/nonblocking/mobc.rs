@@ -20,7 +20,7 @@ async fn section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result
 }
 
 #[tokio::test]
-async fn mobc_keeps_a_sound_connection_whose_section_has_ended() {
+async fn mobc_keeps_a_healthy_connection_whose_section_has_ended() {
     let (name, pool) = (fresh("mobc"), mobc_of_one());
     let first = section(&mut pool.get().await.unwrap(), &name).await.unwrap();
     assert_free(&name);

@@ -248,7 +248,7 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
         Ok::<_, NamedLockError>(())
     });
     section.await.unwrap();
-    conn.with_named_lock(&*name, SOON, async |_| Ok::<_, NamedLockError>(())).await.expect("a sound connection");
+    conn.with_named_lock(&*name, SOON, async |_| Ok::<_, NamedLockError>(())).await.expect("a healthy connection");
     assert_eq!(id(&mut conn).await, own);
 }
 

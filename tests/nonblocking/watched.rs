@@ -45,14 +45,14 @@ async fn a_loss_tells_itself_and_the_release_says_so() {
 }
 
 #[tokio::test]
-async fn a_network_that_goes_silent_is_noticed_when_the_server_may_have_given_the_lock_away() {
+async fn a_network_partition_is_noticed_when_the_server_may_have_given_the_lock_away() {
     let (name, proxy) = (fresh("silent"), Proxy::to(server()));
     // Otherwise the client goes to the server's Unix socket, past the proxy.
     let url = format!("{}?prefer_socket=false", proxy.url());
     let conn = AsyncDbConnection::establish(&url).await.unwrap();
     let lock = NamedLock::new(&*name).unwrap().idle_limit(Duration::from_secs(5));
     let watched = lock.acquire(conn).await.unwrap().keep_alive(OFTEN).await.unwrap();
-    proxy.silence();
+    proxy.partition();
     // If this thread runs late, `timeout` sees the loss before it looks at the time.
     let noticed = timeout(Duration::from_secs(9), watched.lost()).await;
     noticed.expect("the silence is noticed, and not only by the time limit of a response");

@@ -73,7 +73,7 @@ fn a_permit_is_free_after_every_way_out_of_its_section() {
     assert!(panicked.is_err());
     assert_all_free(&name, 1);
     drop(conn);
-    assert_sound(&pool, &slot(&name, 1));
+    assert_healthy(&pool, &slot(&name, 1));
 }
 
 #[test]

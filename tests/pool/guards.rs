@@ -34,7 +34,7 @@ fn a_guard_holds_its_lock_until_it_is_released_and_gives_its_connection_back() {
     guard.release().unwrap();
     assert_free(name.as_str());
     assert_eq!(in_use(&locks), 0);
-    assert_sound(locks.pool(), name.as_str());
+    assert_healthy(locks.pool(), name.as_str());
 }
 
 #[test]
@@ -121,8 +121,8 @@ fn a_thread_waits_for_a_lock_whose_guard_it_has_given_to_another() {
 
 /// A waits for B's lock, and B for the one whose guard A has given away.
 #[test]
-fn a_guard_that_was_given_away_makes_no_circle() {
-    let (locks, given, other) = (generous(4), lock_name("guard_no_circle_a"), lock_name("guard_no_circle_b"));
+fn a_guard_that_was_given_away_makes_no_deadlock() {
+    let (locks, given, other) = (generous(4), lock_name("guard_no_deadlock_a"), lock_name("guard_no_deadlock_b"));
     let guard = locks.acquire(&lock(&given)).unwrap();
     thread::scope(|scope| {
         let b = || locks.with_named_lock(&other, SOON, |_| locks.with_named_lock(&given, SOON, |_| Outcome::Ok(())));
@@ -133,7 +133,7 @@ fn a_guard_that_was_given_away_makes_no_circle() {
             guard.release().unwrap();
         });
         locks.with_named_lock(&other, SOON, |_| Outcome::Ok(())).expect("b gets both and releases them");
-        b.join().unwrap().expect("no circle");
+        b.join().unwrap().expect("no deadlock");
     });
     assert_free(given.as_str());
     assert_free(other.as_str());
@@ -167,7 +167,7 @@ fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
     });
     assert_free(name.as_str());
     assert_eq!(in_use(&locks), 0);
-    assert_sound(locks.pool(), name.as_str());
+    assert_healthy(locks.pool(), name.as_str());
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_guard_is_kept_alive_and_then_the_next_thread_gets_its_lock() {
 
 /// The thread that pings it waits on, with the guard and its connection: for a response to a ping, or to the release.
 #[test]
-fn a_watched_guard_that_is_dropped_on_a_network_that_goes_silent_leaves_its_lock_to_the_next_thread() {
+fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the_next_thread() {
     for is_known in [true, false] {
         let (network, name) = (Proxy::to(server()), lock_name("guard_silent"));
         // So that the silence meets no idle connection.
@@ -253,7 +253,7 @@ fn a_watched_guard_that_is_dropped_on_a_network_that_goes_silent_leaves_its_lock
         let locks = NamedLockPool::new(pool.build(Manager::new(network.url())).unwrap());
         let lock = lock(&name).idle_limit(Duration::from_secs(5));
         let watched = locks.acquire(&lock).unwrap().keep_alive(Duration::from_secs(1)).unwrap();
-        network.silence();
+        network.partition();
         assert!(!is_known || watched.lost(SOON));
         drop(watched);
         locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).expect("the server is fine");

@@ -52,7 +52,7 @@ fn a_section_over_another_lock_may_be_inside() {
 /// The server sees nothing of it: neither thread waits there.
 #[test]
 fn two_threads_that_would_wait_for_each_other_get_a_deadlock() {
-    let (locks, a, b) = (generous(4), lock_name("circle_a"), lock_name("circle_b"));
+    let (locks, a, b) = (generous(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
     let both_inside = Barrier::new(2);
     let nested = |outer, inner| {
         locks.with_named_lock(outer, SOON, |_| {
@@ -73,7 +73,7 @@ fn two_threads_that_would_wait_for_each_other_get_a_deadlock() {
     assert_free(b.as_str());
 }
 
-/// Who does not wait is in no circle.
+/// Who does not wait is in no deadlock.
 #[test]
 fn trying_for_the_lock_of_a_thread_that_waits_for_this_one_gives_none() {
     let (locks, a, b) = (generous(4), lock_name("tried_a"), lock_name("tried_b"));

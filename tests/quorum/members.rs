@@ -72,7 +72,7 @@ fn a_connection_that_was_forgotten_on_the_way_costs_no_home() {
     // Two queries about the session, of which the first is in vain, take a third of the limit.
     let quorum = nodes_of(&pools).answer_within(LIMIT / 6).build().unwrap();
     let forgotten = pools[0].get().expect("a connection");
-    proxy.silence();
+    proxy.partition();
     let mut guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
     guard
         .with_conn(|_| {

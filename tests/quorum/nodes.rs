@@ -62,7 +62,7 @@ fn two_nodes_that_refuse_connections_are_no_majority_and_the_third_is_not_asked_
 #[test]
 fn a_node_that_is_back_is_used_again() {
     with_silent_b(|quorum, proxy, name| {
-        proxy.silence();
+        proxy.partition();
         let guard = quorum.acquire(&lock(name)).unwrap();
         assert_eq!(guard.nodes(), ["a", "c"]);
         guard.release().unwrap();
@@ -89,7 +89,7 @@ fn with_silent_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
 #[test]
 fn a_node_that_is_silent_costs_one_section_its_response_time_limit_and_the_next_ones_nothing() {
     with_silent_b(|quorum, proxy, name| {
-        proxy.silence();
+        proxy.partition();
         let start = Instant::now();
         quorum.run(&lock(name), |_| Outcome::Ok(())).unwrap();
         assert!(start.elapsed() >= NOTICEABLE * 4 / 5, "nobody waited for it");
@@ -104,7 +104,7 @@ fn a_node_that_goes_silent_in_a_section_does_not_hold_up_its_end() {
     with_silent_b(|quorum, proxy, name| {
         let mut ended = Instant::now();
         let section = quorum.run(&lock(name), |_| {
-            proxy.silence();
+            proxy.partition();
             ended = Instant::now();
             Outcome::Ok(())
         });
@@ -128,7 +128,7 @@ fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
     thread::scope(|scope| {
         let section = scope.spawn(|| waiting.run(&lock(&name), |conn| Outcome::Ok(id(conn))));
         wait_until("it to wait", || sessions.iter().any(|session| waits_for_lock(&servers()[0], *session)));
-        proxy.silence();
+        proxy.partition();
         held.release().unwrap();
         section.join().unwrap().expect("a section on the other two");
     });
@@ -253,7 +253,7 @@ fn a_node_that_is_stopped_in_a_section_and_runs_on_later_keeps_no_lock() {
 #[test]
 fn a_section_that_does_not_wait_runs_although_a_node_goes_silent_and_blames_no_other() {
     with_silent_b(|quorum, proxy, name| {
-        proxy.silence();
+        proxy.partition();
         let section = quorum.try_run(&lock(name), |_| Outcome::Ok(()));
         assert_eq!(section.expect("two of three"), Some(()));
         let guard = quorum.acquire(&lock(name)).unwrap();
@@ -274,7 +274,7 @@ fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_responds_to_
     let pool = &pools[1];
     let quorum = nodes_of(&pools).answer_within(SHORT).build().unwrap();
     drop([(); 5].map(|()| pool.get().expect("a connection")));
-    proxy.silence();
+    proxy.partition();
     // One is for the section, and the others are for those who look whether the node is back.
     wait_until("a section on the others", || quorum.run(&lock(&name), |_| Outcome::Ok(())).is_ok());
     wait_until_all_are_used(&quorum);
@@ -290,7 +290,7 @@ fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses
     let quorum = nodes_of(&pools).answer_within(NOTICEABLE).build().unwrap();
     let name = fresh("waited_for");
     let guards: Vec<_> = (0..32).map(|each| quorum.acquire(&lock(&format!("{name}_{each}"))).unwrap()).collect();
-    b.silence();
+    b.partition();
     guards.into_iter().for_each(|guard| guard.release().expect("two have confirmed"));
     // So that it needs the node.
     drop(c);

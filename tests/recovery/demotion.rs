@@ -261,7 +261,7 @@ async fn a_leader_that_waits_for_the_old_one_never_leads_beside_it() {
     };
     let [old, old_of_task] = names.each_ref().map(|name| candidate(name).campaign(SOON).unwrap());
     // The worst case: the lock is free at once, and no ping can tell the old leader.
-    proxy.silence();
+    proxy.partition();
     [&old, &old_of_task].iter().for_each(|leader| kill(leader.connection_id().get()));
     let new = candidate(&names[0]).wait_for_old_leader();
     let leading = in_background(move || (new.campaign(PATIENCE).unwrap().is_leader(), old.is_leader()));

@@ -23,7 +23,7 @@ async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConne
         if is_warm {
             call(&mut conn).await.unwrap();
         }
-        proxy.silence();
+        proxy.partition();
         time::pause();
         let outcome = timeout(seconds * SECOND + SECOND / 2, call(&mut conn)).await;
         time::resume();
@@ -86,7 +86,7 @@ async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P
     if !hangs_in_checkout {
         until(PATIENCE, "the first to wait", || sessions(&mut observer, &database, "STATE = 'User lock'") == 1).await;
     }
-    proxy.silence();
+    proxy.partition();
     // The old server would keep no lock that the new one knows.
     let query = format!("SELECT ID AS number FROM {} WHERE DB = '{}'", process_list(), database.name);
     kill(number(&mut observer, &query).unwrap() as u64);
@@ -111,7 +111,7 @@ fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
     let (proxy, name) = (Proxy::to(server()), fresh("overdue"));
     let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
     drop(locks.pool().get().unwrap());
-    proxy.silence();
+    proxy.partition();
     let (hung, lock) = (locks.clone(), name.clone());
     let first = in_background(move || hung.with_named_lock(lock, 2 * SECOND, |_| Outcome::Ok(())));
     proxy.until_withheld();
@@ -129,7 +129,7 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
     let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(fresh("release")).unwrap());
     let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
     let guard = locks.acquire(&lock).unwrap();
-    proxy.silence();
+    proxy.partition();
     kill(guard.connection_id().get());
     let first = in_background(move || guard.release());
     let second = locks.acquire(&lock.timeout(stated(11))).unwrap();
@@ -151,7 +151,7 @@ async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
     let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
     wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
     proxy.lead_to(server());
-    proxy.silence();
+    proxy.partition();
     timeout(stated(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
     blocking.recv_timeout(stated(0)).expect("a blocking leader").unwrap();
 }
@@ -164,7 +164,7 @@ fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
         let locks = locks.clone();
         in_background(move || locks.with_named_lock(fresh("dead"), wait, |_| Outcome::Ok(())))
     };
-    proxy.silence();
+    proxy.partition();
     let hung = [(); 10].map(|()| call(SOON));
     wait_until("all to be checked out", || locks.pool().state().idle_connections == 0);
     assert!(matches!(call(SECOND).recv().unwrap(), Err(NamedLockError::NoConnection { .. })));

@@ -107,7 +107,7 @@ fn a_waiter_for_a_permit_whose_host_vanishes_blocks_the_others_for_its_idle_limi
     let limited = permit.clone().wait_forever().idle_limit(5 * SECOND);
     let _waiter = in_background(move || limited.acquire(conn).is_ok());
     wait_until("the waiter", || holder(&format!("{name}:permit#wait")).is_some());
-    proxy.silence();
+    proxy.partition();
     drop(held);
     permit.timeout(stated(5)).run(&mut connect(), |_| Outcome::Ok(())).unwrap();
 }

@@ -20,7 +20,7 @@ const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
 /// The task ends with the stall, 15 seconds after the client has sent something.
 fn stall(proxy: &Arc<Proxy>) -> JoinHandle<()> {
-    proxy.silence();
+    proxy.partition();
     let proxy = proxy.clone();
     tokio::task::spawn_blocking(move || {
         proxy.until_withheld();
@@ -96,7 +96,7 @@ async fn a_holder_gives_up_after_two_thirds_of_its_idle_limit_and_its_other_conn
     let (proxy, mut conn) = connection().await;
     let mut other = establish(proxy.url()).await.unwrap();
     let outcome = lock().run(&mut conn, async |conn| {
-        proxy.silence();
+        proxy.partition();
         time::pause();
         let start = Instant::now();
         conn.keep_alive_while(SECOND, async |watch| {

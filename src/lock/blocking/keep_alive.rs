@@ -38,7 +38,7 @@ use crate::{
 /// session turns out to live. The loss is noticed
 ///
 /// * within one interval, if the session was killed, the server has ended, or the connection was closed;
-/// * after the session's `wait_timeout`, on a network that goes silent: from then on, the server may have given the lock to
+/// * after the session's `wait_timeout`, in a network partition: from then on, the server may have given the lock to
 ///   another session. [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) shortens it for the time of the guard.
 ///
 /// # When it is dropped
@@ -131,7 +131,7 @@ impl<G> WatchedGuard<G> {
     /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is already lost.
     /// A second callback replaces one that was not called yet.
     ///
-    /// It is not called while a ping has no response, as on a network that goes silent. Use [`lost`](Self::lost) there. A panic of the
+    /// It is not called while a ping has no response, as in a network partition. Use [`lost`](Self::lost) there. A panic of the
     /// callback is logged at `warn`. The callback may drop this value, but [`into_guard`](Self::into_guard) would wait for ever in it.
     /// Don't drop this value while you hold a mutex that the callback locks.
     pub fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {

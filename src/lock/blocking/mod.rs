@@ -35,7 +35,7 @@ impl NamedLock {
     /// * If the closure releases the lock by hand and acquires it again, the lock was not held in between. Nothing reports that.
     /// * The server keeps the timeout, and the release has none. In a network partition, this method returns when the network
     ///   recovers, or when the operating system closes the connection.
-    /// * A host that vanishes without closing its connection keeps the lock until the server gives up the session: after
+    /// * A host that vanishes without closing its connection keeps the lock until the server closes the session: after
     ///   `wait_timeout`, by default 8 hours. [`idle_limit`](Self::idle_limit) shortens it.
     /// * `process::exit` in the closure runs no clean-up. The lock is free when the process has ended.
     /// * If the closure swaps the connection and forgets it (`mem::forget`), the forgotten connection keeps the lock, provided that the

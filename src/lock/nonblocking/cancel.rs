@@ -116,7 +116,7 @@ fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
     }
 }
 
-/// A connection in the middle of a section. If this value is dropped, the session is given up: no response can be awaited, and an outstanding
+/// A connection in the middle of a section. If this value is dropped, the session is discarded: no response can be awaited, and an outstanding
 /// response would be taken for the response to the next statement.
 pub(crate) struct CloseOnDrop<P: Connection> {
     /// `None` once it is disarmed.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::operator::sql::facts::Member;
 
-/// A server about which there is nothing to say but that it is sound.
+/// A server about which there is nothing to say but that it is healthy.
 fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
     Facts {
         version: version.into(),
@@ -93,7 +93,7 @@ fn an_aurora_reader_is_a_danger() {
 }
 
 #[test]
-fn in_a_group_with_one_primary_only_the_primary_is_sound() {
+fn in_a_group_with_one_primary_only_the_primary_is_healthy() {
     let of = |own, other| Facts {
         members: Ok(vec![member(other, "ONLINE", false), member(own, "ONLINE", true)]),
         ..facts("8.4.3", &[("GROUP_REPLICATION_SINGLE_PRIMARY_MODE", "ON")])

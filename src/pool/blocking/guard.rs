@@ -71,7 +71,7 @@ where
     ///
     /// * A thread that owns a guard and asks for the same lock waits until its timeout, and does not get
     ///   [`AlreadyHeld`](NamedLockError::AlreadyHeld).
-    /// * Threads with guards that wait for each other in a circle wait until their timeouts, and do not get
+    /// * Threads with guards that deadlock wait until their timeouts, and do not get
     ///   [`Deadlock`](NamedLockError::Deadlock). Acquire locks together, with [`NamedLock::all_of`].
     ///
     /// # Errors

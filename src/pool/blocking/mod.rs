@@ -81,8 +81,8 @@ use crate::{
 /// * Other processes, other `NamedLockPool`s and plain connections don't take part in the queue. The server serves them in turns. A turn of
 ///   this process is up to `max_hand_offs` + 1 sections.
 /// * A thread that waits for itself gets [`AlreadyHeld`](NamedLockError::AlreadyHeld) only if the thread of the outer section calls the inner
-///   section. Threads of one queue that wait for each other in a circle get [`Deadlock`](NamedLockError::Deadlock). With a guard, which may
-///   move between threads, neither is noticed. A circle that involves the server, or a thread that the closure has started, ends only with
+///   section. Threads of one queue that deadlock get [`Deadlock`](NamedLockError::Deadlock). With a guard, which may
+///   move between threads, neither is noticed. A deadlock that involves the server, or a thread that the closure has started, ends only with
 ///   the timeout.
 /// * Names that differ in letter case have separate queues. On MySQL they are one lock, and the server excludes their sections.
 /// * A connection that died in the pool is replaced only if the pool notices: by its test at check-out, or by its manager's `has_broken`, as

@@ -104,9 +104,9 @@ where
         let deadline = self.request.deadline;
         self.queue.enter(name, deadline.instant(), takes_hand_off).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
-            NoTurn::Circle if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
-            // A section that does not wait is in no circle.
-            NoTurn::Circle | NoTurn::TimedOut => timed_out_in_queue(name, deadline, self.queue.holder(name)),
+            NoTurn::Deadlock if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
+            // A section that does not wait is in no deadlock.
+            NoTurn::Deadlock | NoTurn::TimedOut => timed_out_in_queue(name, deadline, self.queue.holder(name)),
         })
     }
 

@@ -31,7 +31,7 @@ pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) count: HandOffCount,
 }
 
-/// A section that holds its lock. If it is dropped, its session is given up before its turns end: in the order of these fields.
+/// A section that holds its lock. If it is dropped, its session is discarded before its turns end: in the order of these fields.
 pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) held_lock: HeldLock<Owned<P::Connection>>,
     pub(super) kill_on_drop: KillOnDrop<P, DB>,

@@ -62,7 +62,7 @@ use crate::{
 ///
 /// The limits of the blocking `NamedLockPool` apply. In addition, **a section inside another section over the same lock waits until its
 /// timeout**. A task may run several sections concurrently, so the queue can't know that one of them waits for itself. Use the connection that
-/// the closure gets: there, it is [`AlreadyHeld`](NamedLockError::AlreadyHeld). Tasks that wait for each other in a circle wait until their
+/// the closure gets: there, it is [`AlreadyHeld`](NamedLockError::AlreadyHeld). Tasks that deadlock wait until their
 /// timeouts, too. Acquire locks together, with [`NamedLock::all_of`].
 ///
 /// **A section that nobody polls keeps its lock.** When its turn has come, it may have been handed the lock, and then neither its timeout nor

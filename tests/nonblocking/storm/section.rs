@@ -50,7 +50,7 @@ impl Section<'_> {
             match cut.apply(section, || progress.is_about_to_be_dropped()).await {
                 Some(outcome) => Ended::ByItself(conn, outcome),
                 None => {
-                    // Nobody may take it for a sound one, before it is back in its pool.
+                    // Nobody may take it for a healthy one, before it is back in its pool.
                     let again = lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await;
                     assert!(matches!(again, Err(NamedLockError::Broken { .. })), "{again:?}");
                     Ended::Dropped(Some(conn), progress.moment())

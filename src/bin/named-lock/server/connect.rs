@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{Address, tls};
 use crate::failure::Failure;
 
-/// For each step: a host that does not respond is given up.
+/// The time limit of each step, for a host that does not respond.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317, 1927).

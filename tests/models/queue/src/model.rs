@@ -10,7 +10,7 @@ mod queue;
 mod sync;
 mod world;
 
-mod batons;
-mod circles;
+mod deadlocks;
+mod hand_offs;
 mod proofs;
 mod turns;

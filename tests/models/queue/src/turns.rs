@@ -79,7 +79,7 @@ fn a_thread_that_times_out_strands_no_other_and_may_come_again() {
         let turn = world.queue.enter(&0, Never, false);
         let leaves = world.spawn(|world| {
             let came = world.section(0, Passes);
-            assert!(matches!(world.section(0, Never), Came::Turn | Came::TurnWithBaton));
+            assert!(matches!(world.section(0, Never), Came::Turn | Came::TurnWithHandOff));
             came
         });
         let stays = world.spawn(|world| world.lone_section(0, Never));
@@ -110,7 +110,7 @@ fn a_panic_in_the_turn_calls_the_next() {
         let other = world.spawn(|world| world.section(0, Never));
         world.section(0, Never);
         panics.join().unwrap();
-        assert!(matches!(other.join().unwrap(), Came::Turn | Came::TurnWithBaton));
+        assert!(matches!(other.join().unwrap(), Came::Turn | Came::TurnWithHandOff));
         in_line().len()
     });
     assert_eq!(lines, BTreeSet::from([0, 1, 2]), "how many had to wait");
@@ -138,9 +138,9 @@ fn two_keys_do_not_disturb_each_other() {
         let others = [(); 2].map(|()| world.spawn(|world| world.section(1, Never)));
         let others = join(others); // While the first key's turn lasts.
         world.hand_off(turn, held);
-        (waits.join().unwrap(), others.contains(&Came::TurnWithBaton))
+        (waits.join().unwrap(), others.contains(&Came::TurnWithHandOff))
     });
-    let expected = [Came::Turn, Came::TurnWithBaton].map(|came| [(came, false), (came, true)]);
+    let expected = [Came::Turn, Came::TurnWithHandOff].map(|came| [(came, false), (came, true)]);
     assert_eq!(outcomes, BTreeSet::from_iter(expected.into_iter().flatten()));
 }
 

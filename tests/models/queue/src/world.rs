@@ -19,10 +19,10 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Came {
     Turn,
-    TurnWithBaton,
+    TurnWithHandOff,
     TimedOut,
     OwnTurn,
-    Circle,
+    Deadlock,
 }
 
 impl From<NoTurn> for Came {
@@ -30,7 +30,7 @@ impl From<NoTurn> for Came {
         match no_turn {
             NoTurn::TimedOut => Self::TimedOut,
             NoTurn::OwnTurn => Self::OwnTurn,
-            NoTurn::Circle => Self::Circle,
+            NoTurn::Deadlock => Self::Deadlock,
         }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) struct World {
     drops_places: Cell<bool>,
 }
 
-/// The baton: a lock that the server has granted, released when dropped.
+/// The hand-off: a lock that the server has granted, released when dropped.
 pub(crate) struct Held(Rc<CheckedCell<bool>>);
 
 impl Drop for Held {
@@ -89,10 +89,10 @@ impl World {
         }
     }
 
-    /// Nobody is left in line, no baton is left behind, no lock is held.
+    /// Nobody is left in line, no hand-off is left behind, no lock is held.
     fn is_as_at_first(&self) {
         let all_taken_up = self.taken_up == self.passed;
-        assert!(all_taken_up || self.drops_places.get(), "every baton that was passed was taken up");
+        assert!(all_taken_up || self.drops_places.get(), "every hand-off that was passed was taken up");
         assert_eq!(self.queue.total_waiting(), 0);
         for key in 0..self.granted.len() {
             assert_eq!(self.section(key, Deadline::Passes), Came::Turn, "with nobody in line, the turn comes at once");
@@ -124,18 +124,18 @@ impl World {
         &self,
         key: usize,
         deadline: Deadline,
-        takes_baton: bool,
+        takes_hand_off: bool,
         work: impl FnOnce() -> T,
     ) -> (Came, Option<T>) {
-        let (turn, baton) = match self.queue.enter(&key, deadline, takes_baton) {
+        let (turn, hand_off) = match self.queue.enter(&key, deadline, takes_hand_off) {
             Ok(turn) => turn,
             Err(no_turn) => return (no_turn.into(), None),
         };
-        let came = if baton.is_some() { Came::TurnWithBaton } else { Came::Turn };
-        self.taken_up.set(self.taken_up.get() + u32::from(baton.is_some()));
-        let held = baton.unwrap_or_else(|| self.acquire(key));
+        let came = if hand_off.is_some() { Came::TurnWithHandOff } else { Came::Turn };
+        self.taken_up.set(self.taken_up.get() + u32::from(hand_off.is_some()));
+        let held = hand_off.unwrap_or_else(|| self.acquire(key));
         let done = work();
-        if takes_baton {
+        if takes_hand_off {
             self.hand_off(turn, held);
         } else {
             drop(held);
@@ -152,15 +152,15 @@ impl World {
 
     /// A task whose time is up, called or not.
     pub(crate) fn time_out(&self, key: usize) -> bool {
-        let (turn, baton) = match self.queue.line_up(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
+        let (turn, hand_off) = match self.queue.line_up(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
             Ok(turn) => (turn, None),
             Err(place) => match place.take_turn() {
                 Some(came) => came,
                 None => return false,
             },
         };
-        self.taken_up.set(self.taken_up.get() + u32::from(baton.is_some()));
-        if let Some(held) = baton {
+        self.taken_up.set(self.taken_up.get() + u32::from(hand_off.is_some()));
+        if let Some(held) = hand_off {
             self.hand_off(turn, held);
         }
         true

@@ -51,17 +51,17 @@ fn a_majority_at_the_grant_says_nothing_about_the_end() {
 }
 
 #[test]
-fn clients_with_orders_of_their_own_wait_in_a_circle() {
-    for claim in [NO_CIRCLE, EVERYBODY_ENDS] {
+fn clients_with_orders_of_their_own_deadlock() {
+    for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario::of(vec![vec![0, 1, 2, 3], vec![3, 2, 1, 0]]));
         refute(claim, Scenario::of(vec![vec![0, 1, 2], vec![1, 2, 0], vec![2, 0, 1]]));
     }
 }
 
 #[test]
-fn a_client_that_comes_back_to_a_node_that_was_out_waits_in_a_circle() {
+fn a_client_that_comes_back_to_a_node_that_was_out_deadlock() {
     let flaw = Some(Flaw::SkippedComesLast);
-    for claim in [NO_CIRCLE, EVERYBODY_ENDS] {
+    for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario { flaw, faults: 2, kinds: &[Crash, Silence], ..Scenario::new(2, 3) });
         refute(claim, Scenario { flaw, faults: 1, required: Some(0), ..Scenario::new(2, 3) });
     }

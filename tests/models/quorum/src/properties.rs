@@ -19,7 +19,7 @@ pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the requ
 pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
 pub const OUT_IS_OUT: &str = "a node that was out is not asked again in the attempt";
-pub const NO_CIRCLE: &str = "clients don't wait for each other in a circle";
+pub const NO_DEADLOCK: &str = "clients don't deadlock";
 pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
 pub const ALL_CONFIRMED: &str = "without a fault, all nodes are confirmed";
@@ -39,7 +39,7 @@ impl Scenario {
             Claim::always(NOTHING_HELD, |_, state| state.numbers().all(|client| is_clean(state, client))),
             Claim::always(HELD_IS_OWNED, |_, state| state.numbers().all(|client| owns_held(state, client))),
             Claim::always(OUT_IS_OUT, |_, state| state.clients.iter().all(asks_sessions)),
-            Claim::always(NO_CIRCLE, |_, state| state.numbers().all(|client| !is_in_circle(state, client))),
+            Claim::always(NO_DEADLOCK, |_, state| state.numbers().all(|client| !is_in_deadlock(state, client))),
             Claim::eventually(EVERYBODY_ENDS, |_, state| state.is_over()),
         ];
         if self.required.is_some() {
@@ -192,7 +192,7 @@ fn asks_sessions(client: &Process) -> bool {
     })
 }
 
-fn is_in_circle(state: &State, client: Client) -> bool {
+fn is_in_deadlock(state: &State, client: Client) -> bool {
     let mut waits_for = state.waits_for(client);
     for _ in state.numbers() {
         match waits_for {

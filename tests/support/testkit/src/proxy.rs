@@ -76,7 +76,7 @@ impl Proxy {
     }
 
     /// From now on nothing gets through, and nobody is told.
-    pub fn silence(&self) {
+    pub fn partition(&self) {
         self.each(|wire| wire.set(Mode::Silent));
     }
 

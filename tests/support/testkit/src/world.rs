@@ -142,7 +142,7 @@ pub fn assert_free_soon(name: &str) {
 
 /// The pool gives a connection that works and holds nothing.
 #[track_caller]
-pub fn assert_sound(pool: &Pool<Manager>, name: &str) {
+pub fn assert_healthy(pool: &Pool<Manager>, name: &str) {
     let mut conn = pool.get().expect("a checkout");
     let id = id(&mut conn);
     assert_ne!(holder(name), Some(id), "the connection went back with the lock");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     sync::Deadline::{Never, Passes},
     world::{
-        Came::{self, Circle, Turn, TurnWithBaton},
+        Came::{self, Deadlock, Turn, TurnWithHandOff},
         World, explore, join,
     },
 };
@@ -13,16 +13,16 @@ use crate::{
 /// How the thread came to the second key's turn while it had the first one's.
 fn one_in_the_other(world: &World, outer: usize, inner: usize) -> Came {
     match world.section_around(outer, Never, true, || world.section(inner, Never)) {
-        (Turn | TurnWithBaton, Some(inner)) => inner,
-        (refused, _) => panic!("{refused:?}: who has no turn is in no circle"),
+        (Turn | TurnWithHandOff, Some(inner)) => inner,
+        (refused, _) => panic!("{refused:?}: who has no turn is in no deadlock"),
     }
 }
 
-/// Each thread enters the second key within the first. All outcomes: which of them were refused, because of a circle.
+/// Each thread enters the second key within the first. All outcomes: which of them were refused, because of a deadlock.
 fn refused<const N: usize>(threads: [(usize, usize); N]) -> BTreeSet<[bool; N]> {
     explore(move |world| {
         let threads = threads.map(|(outer, inner)| world.spawn(move |world| one_in_the_other(world, outer, inner)));
-        join(threads).map(|came| came == Circle)
+        join(threads).map(|came| came == Deadlock)
     })
 }
 
@@ -33,13 +33,13 @@ fn of_two_threads_that_wait_for_each_other_one_is_refused() {
 }
 
 #[test]
-fn of_three_threads_in_a_circle_one_is_refused() {
+fn of_three_threads_in_a_deadlock_one_is_refused() {
     let one_or_none = [[false, false, false], [true, false, false], [false, true, false], [false, false, true]];
     assert_eq!(refused([(0, 1), (1, 2), (2, 0)]), BTreeSet::from(one_or_none));
 }
 
 #[test]
-fn a_chain_that_ends_is_no_circle() {
+fn a_chain_that_ends_is_no_deadlock() {
     assert_eq!(refused([(0, 1), (1, 2), (2, 3)]), BTreeSet::from([[false, false, false]]));
 }
 
@@ -75,7 +75,7 @@ fn who_gave_its_turn_away_may_wait_for_the_same_one_again() {
 }
 
 #[test]
-fn who_waits_for_a_turn_that_was_given_away_is_in_no_circle() {
+fn who_waits_for_a_turn_that_was_given_away_is_in_no_deadlock() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, false).unwrap();
         turn.detach();
@@ -84,7 +84,7 @@ fn who_waits_for_a_turn_that_was_given_away_is_in_no_circle() {
         let other = world.spawn(|world| one_in_the_other(world, 1, 0));
         let came = world.section(1, Never);
         has_it.join().unwrap();
-        assert!(matches!(came, Turn | TurnWithBaton));
+        assert!(matches!(came, Turn | TurnWithHandOff));
         other.join().unwrap()
     });
     assert_eq!(outcomes, BTreeSet::from([Turn]));

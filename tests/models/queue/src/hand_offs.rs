@@ -1,4 +1,4 @@
-//! What passes from turn to turn. That every baton that was passed is taken up, and that nobody takes up a lock that is
+//! What passes from turn to turn. That every hand-off that was passed is taken up, and that nobody takes up a lock that is
 //! held already or was left behind, is checked after every run and at every acquire.
 
 use std::collections::BTreeSet;
@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use crate::{
     sync::Deadline::{Never, Passes},
     world::{
-        Came::{TimedOut, Turn, TurnWithBaton},
+        Came::{TimedOut, Turn, TurnWithHandOff},
         explore, join,
     },
 };
 
 #[test]
-fn a_baton_goes_from_hand_to_hand() {
+fn a_hand_off_goes_from_hand_to_hand() {
     let outcomes = explore(|world| {
         let threads = [(); 2].map(|()| world.spawn(|world| world.section(0, Never)));
         let mut came = vec![world.section(0, Never)];
@@ -20,12 +20,12 @@ fn a_baton_goes_from_hand_to_hand() {
         came.sort();
         came
     });
-    let expected = [[Turn, Turn, Turn], [Turn, Turn, TurnWithBaton], [Turn, TurnWithBaton, TurnWithBaton]];
+    let expected = [[Turn, Turn, Turn], [Turn, Turn, TurnWithHandOff], [Turn, TurnWithHandOff, TurnWithHandOff]];
     assert_eq!(outcomes, BTreeSet::from(expected.map(Vec::from)));
 }
 
 #[test]
-fn a_baton_comes_back_if_the_next_one_has_left() {
+fn a_hand_off_comes_back_if_the_next_one_has_left() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
         let held = world.acquire(0);
@@ -35,15 +35,15 @@ fn a_baton_comes_back_if_the_next_one_has_left() {
     let expected = [
         ((false, false), Turn),
         ((false, false), TimedOut),
-        ((false, true), TurnWithBaton), // Came between the query and the pass.
-        ((true, true), TurnWithBaton),  // Maybe as its time ran out.
-        ((true, false), TimedOut),      // Left between the query and the pass.
+        ((false, true), TurnWithHandOff), // Came between the query and the pass.
+        ((true, true), TurnWithHandOff),  // Maybe as its time ran out.
+        ((true, false), TimedOut),        // Left between the query and the pass.
     ];
     assert_eq!(outcomes, BTreeSet::from(expected));
 }
 
 #[test]
-fn if_the_next_one_has_left_the_baton_is_for_the_one_behind() {
+fn if_the_next_one_has_left_the_hand_off_is_for_the_one_behind() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
         let held = world.acquire(0);
@@ -52,13 +52,13 @@ fn if_the_next_one_has_left_the_baton_is_for_the_one_behind() {
         world.hand_off(turn, held);
         (leaves.join().unwrap(), stays.join().unwrap())
     });
-    let stays = [Turn, TurnWithBaton];
-    let expected = [Turn, TurnWithBaton, TimedOut].map(|leaves| stays.map(|stays| (leaves, stays)));
+    let stays = [Turn, TurnWithHandOff];
+    let expected = [Turn, TurnWithHandOff, TimedOut].map(|leaves| stays.map(|stays| (leaves, stays)));
     assert_eq!(outcomes, BTreeSet::from_iter(expected.into_iter().flatten()));
 }
 
 #[test]
-fn who_takes_no_baton_gets_the_turn_without() {
+fn who_takes_no_hand_off_gets_the_turn_without() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
         let held = world.acquire(0);
@@ -67,12 +67,12 @@ fn who_takes_no_baton_gets_the_turn_without() {
         let (_, passed) = world.hand_off(turn, held);
         (passed, leaves.join().unwrap(), takes_none.join().unwrap())
     });
-    let expected = [(false, Turn, Turn), (false, TimedOut, Turn), (true, TurnWithBaton, Turn)];
+    let expected = [(false, Turn, Turn), (false, TimedOut, Turn), (true, TurnWithHandOff, Turn)];
     assert_eq!(outcomes, BTreeSet::from(expected));
 }
 
 #[test]
-fn a_place_that_is_dropped_strands_no_thread_and_hands_off_its_baton() {
+fn a_place_that_is_dropped_strands_no_thread_and_hands_off_its_hand_off() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
         let held = world.acquire(0);
@@ -82,7 +82,7 @@ fn a_place_that_is_dropped_strands_no_thread_and_hands_off_its_baton() {
         dropped.join().unwrap();
         stays.join().unwrap()
     });
-    assert_eq!(outcomes, BTreeSet::from([Turn, TurnWithBaton]));
+    assert_eq!(outcomes, BTreeSet::from([Turn, TurnWithHandOff]));
 }
 
 #[test]
