@@ -8,7 +8,7 @@ use std::{convert::Infallible, error::Error, time::Duration};
 
 use self::{
     permits::InvalidPermits,
-    text::{already_held, behind, held_by, idle_job, left_open, spent, stray},
+    text::{already_held, held_by, idle_job, left_open, state_of_swapped_session, time_breakdown, time_in_queue},
 };
 use crate::{
     name::{InvalidName, LockName},
@@ -62,7 +62,7 @@ pub enum NamedLockError {
     /// who must not see the data can read your logs.
     #[error(
         "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer",
-        spent(*.waited, *.in_queue, *.in_checkout),
+        time_breakdown(*.waited, *.in_queue, *.in_checkout),
         held_by(.holder)
     )]
     #[non_exhaustive]
@@ -88,7 +88,7 @@ pub enum NamedLockError {
     #[error(
         "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; if the server is up, \
          make the pool larger, or hold its connections for less time",
-        behind(*.in_queue)
+        time_in_queue(*.in_queue)
     )]
     #[non_exhaustive]
     NoConnection {
@@ -231,7 +231,7 @@ pub enum NamedLockError {
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \
          don't swap or replace the connection inside the closure",
-        stray(*.expected, *.ended, .source.is_some())
+        state_of_swapped_session(*.expected, *.ended, .source.is_some())
     )]
     #[non_exhaustive]
     ConnectionSwapped {

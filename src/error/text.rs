@@ -11,8 +11,8 @@ pub(crate) fn held_by(holder: &Option<Box<SessionInfo>>) -> String {
     holder.as_ref().map_or_else(String::new, |holder| format!(", held by {holder}"))
 }
 
-/// Where the time of a section in a pool has gone.
-pub(crate) fn spent(waited: Duration, in_queue: Duration, in_checkout: Duration) -> String {
+/// Formats how long a section of a pool waited in the queue, for a connection, and on the server.
+pub(crate) fn time_breakdown(waited: Duration, in_queue: Duration, in_checkout: Duration) -> String {
     if in_queue + in_checkout == Duration::ZERO {
         return String::new();
     }
@@ -20,8 +20,8 @@ pub(crate) fn spent(waited: Duration, in_queue: Duration, in_checkout: Duration)
     in_parts(&[(in_queue, BEHIND), (in_checkout, "for a connection of the pool"), (on_server, "on the server")])
 }
 
-/// The same if there was no connection.
-pub(crate) fn behind(in_queue: Duration) -> String {
+/// Formats only the time in the queue, for a section that got no connection.
+pub(crate) fn time_in_queue(in_queue: Duration) -> String {
     in_parts(&[(in_queue, BEHIND)])
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn idle_job(idle_limit: Option<Duration>) -> String {
     })
 }
 
-pub(crate) fn stray(expected: ConnectionId, ended: bool, failed: bool) -> String {
+pub(crate) fn state_of_swapped_session(expected: ConnectionId, ended: bool, failed: bool) -> String {
     match (ended, failed) {
         (true, _) => format!("connection {expected} was killed"),
         (false, false) => format!("connection {expected} no longer seems to hold the lock"),
@@ -89,14 +89,14 @@ mod tests {
     #[test]
     fn only_what_took_time_is_told() {
         let instant = Duration::from_nanos(1);
-        assert_eq!(spent(ms(3), Duration::ZERO, Duration::ZERO), "");
-        assert_eq!(spent(ms(3), ms(3), Duration::ZERO), " (3.000ms behind other threads of this process)");
-        assert_eq!(spent(ms(3) + 2 * instant, instant, instant), " (3.000ms on the server)");
+        assert_eq!(time_breakdown(ms(3), Duration::ZERO, Duration::ZERO), "");
+        assert_eq!(time_breakdown(ms(3), ms(3), Duration::ZERO), " (3.000ms behind other threads of this process)");
+        assert_eq!(time_breakdown(ms(3) + 2 * instant, instant, instant), " (3.000ms on the server)");
         assert_eq!(
-            spent(ms(6), ms(1), ms(2)),
+            time_breakdown(ms(6), ms(1), ms(2)),
             " (1.000ms behind other threads of this process, 2.000ms for a connection of the pool, 3.000ms on the server)"
         );
-        assert_eq!(behind(instant), "");
+        assert_eq!(time_in_queue(instant), "");
     }
 
     /// As a report of the whole chain shows it.

@@ -26,7 +26,7 @@ use crate::{
     lock::{
         blocking::{
             keep_alive::keep_alive_while,
-            section::{self, Connection, HeldLock},
+            section::{self, BlockingAccess, HeldLock},
         },
         watch::Watch,
     },
@@ -236,7 +236,7 @@ impl SingletonJob {
         ready(self.remove_keys::<Blocking, C>(conn, age))
     }
 
-    fn run_on<P: Connection, T, E: From<JobError> + Display>(
+    fn run_on<P: BlockingAccess, T, E: From<JobError> + Display>(
         &self,
         mut conn: P,
         work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
@@ -257,7 +257,7 @@ impl SingletonJob {
         job.released(held_lock.finish(ran).1)
     }
 
-    fn run_locked<P: Connection, T, E: From<JobError> + Display>(
+    fn run_locked<P: BlockingAccess, T, E: From<JobError> + Display>(
         &self,
         held_lock: &mut HeldLock<P>,
         autocommits: bool,
@@ -281,7 +281,7 @@ impl SingletonJob {
     }
 }
 
-fn acquire<P: Connection>(
+fn acquire<P: BlockingAccess>(
     job: &SingletonJob,
     conn: P,
     (names, request): (Names, Request),

@@ -21,7 +21,7 @@ use crate::{
     job,
     lock::{
         nonblocking::{
-            cancel::{Connection, finished, kill_on_drop, poison_on_drop},
+            cancel::{AsyncAccess, finished, kill_on_drop, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, HeldLock},
             work::{AsyncWork, caught},
@@ -435,7 +435,7 @@ where
 
 async fn run_on<P, T, E, F>(job: job::SingletonJob, mut conn: P, work: F) -> Result<JobOutcome<T>, E>
 where
-    P: Connection,
+    P: AsyncAccess,
     T: Send,
     E: From<JobError> + Display + Send,
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
@@ -470,7 +470,7 @@ where
 
 /// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against cancellation.
 #[cfg(feature = "cli")]
-async fn acquire_second<P: Connection>(
+async fn acquire_second<P: AsyncAccess>(
     job: &job::SingletonJob,
     held_lock: &mut HeldLock<P>,
 ) -> Result<Option<crate::section::hold::Hold>, NamedLockError> {
@@ -488,7 +488,7 @@ async fn run_locked<P, T, E, F>(
     work: F,
 ) -> Result<JobOutcome<T>, E>
 where
-    P: Connection,
+    P: AsyncAccess,
     T: Send,
     E: From<JobError> + Display + Send,
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
@@ -514,7 +514,7 @@ where
     }
 }
 
-async fn acquire<P: Connection>(
+async fn acquire<P: AsyncAccess>(
     job: &job::SingletonJob,
     conn: P,
     (names, request): (Names, Request),

@@ -116,7 +116,7 @@ where
         let held = self.protocol.held();
         self.common.members.begin(held);
         for node in (self.all() - held).iter() {
-            self.links.look_out(node);
+            self.links.start_probing(node);
         }
     }
 
@@ -128,7 +128,7 @@ where
     pub(super) fn finish(&mut self) -> Result<(), QuorumError> {
         self.is_ending = true;
         let members = self.common.members.end();
-        self.look_at_members();
+        self.check_members();
         for node in (self.all() - members).iter() {
             // Releases what the session may hold nevertheless.
             self.links.dismiss(node);
@@ -149,7 +149,7 @@ where
     }
 
     /// Which nodes are members, and why others no longer are.
-    pub(super) fn look_at_members(&mut self) {
+    pub(super) fn check_members(&mut self) {
         let members = self.members().present();
         for node in members.iter() {
             self.parts[node].state = NodeState::Held;
@@ -166,9 +166,9 @@ where
     pub(super) fn lend(&mut self) -> Option<(usize, Box<Guard<M>>)> {
         let mut known: NodeSet = self.all().iter().filter(|node| self.parts[*node].is_known()).collect();
         while let Some(node) = self.home(known) {
-            let looks = !known.contains(node) && self.chosen() != Some(node);
+            let reads_server_info = !known.contains(node) && self.chosen() != Some(node);
             let due = Some(Instant::now() + self.nodes.answer_within);
-            self.links.ask(node, Task::Lend { looks }, due);
+            self.links.ask(node, Task::Lend { reads_server_info }, due);
             let reply = self.links.next(due).map(|(_, reply)| reply);
             let (guard, found) = match reply.or_else(|| self.links.abandon(node)) {
                 Some(Reply::Lent(guard, found)) => (guard, found),
@@ -180,7 +180,7 @@ where
                     self.common.members.lose_node(node, reason);
                     // Perhaps it is back before the end. Its thread is not, if a hook of the application has panicked.
                     self.links.cut(node);
-                    self.links.look_out(node);
+                    self.links.start_probing(node);
                     continue;
                 }
             };

@@ -76,7 +76,7 @@ where
     /// `None`: the lock is lost.
     fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut Guard<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
-            self.attempt.look_at_members();
+            self.attempt.check_members();
             return None;
         };
         let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);

@@ -55,8 +55,8 @@ where
         self.link(node)
     }
 
-    /// Makes a link that looks now and then whether the node is there, unless there is a link.
-    pub(super) fn look_out(&mut self, node: usize) {
+    /// Makes a link that probes the node, unless there is a link.
+    pub(super) fn start_probing(&mut self, node: usize) {
         if self.nodes[node].link.is_none() {
             let _ = self.link(node);
         }
@@ -152,14 +152,14 @@ where
         let linked = &mut self.nodes[node];
         let slot = linked.link.as_ref()?.slot();
         // Counted before it is one, because its thread may end at once.
-        linked.node.add_stray();
+        linked.node.add_abandoned();
         let late = self.common.responses.abandon(slot);
-        if !matches!(late, Late::Stray) {
-            linked.node.end_stray();
+        if !matches!(late, Late::Abandoned) {
+            linked.node.end_abandoned();
         }
         match late {
             Late::Response(reply) => Some(reply),
-            Late::Stray | Late::Gone => {
+            Late::Abandoned | Late::Gone => {
                 self.common.members.listen_to(node, None);
                 linked.link = None;
                 None

@@ -30,7 +30,7 @@ where
     Execute(Order),
     /// Hand over the guard, for the closure, and say where it leads if that is asked.
     Lend {
-        looks: bool,
+        reads_server_info: bool,
     },
     /// The only one without a response.
     TakeBack(Box<Guard<M>>),

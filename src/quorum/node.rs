@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// If so many threads still wait for a server although nobody waits for them, no section asks it.
-const MOST_STRAYS: usize = 32;
+const MAX_ABANDONED: usize = 32;
 /// A probe that has no response after this many times the response time limit is followed by another one, on another connection.
 const NEXT_PROBE: u32 = 3;
 
@@ -49,8 +49,8 @@ struct Health {
     /// The check of any section's home has timed out, and the server has not responded since.
     is_silent: bool,
     /// Threads whose responses nobody awaits any more.
-    strays: usize,
-    /// Threads that look whether it is there.
+    abandoned: usize,
+    /// Threads that probe it.
     probes: u32,
     /// When the last of them began, if it is still at it.
     probed: Option<Instant>,
@@ -68,15 +68,15 @@ where
     /// Returns why no section may ask it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
     pub(super) fn check_up(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
-        let (down, strays) = (health.down.clone(), health.strays);
+        let (down, abandoned) = (health.down.clone(), health.abandoned);
         drop(health);
         match down {
             Some(why) => {
                 self.probe();
                 Err(why)
             }
-            None if strays < MOST_STRAYS => Ok(()),
-            None => Err(NodeState::Failed(format!("{strays} earlier requests still hang"))),
+            None if abandoned < MAX_ABANDONED => Ok(()),
+            None => Err(NodeState::Failed(format!("{abandoned} earlier requests still hang"))),
         }
     }
 
@@ -94,7 +94,7 @@ where
     /// Whether the pool is exhausted, and nothing suggests that its connections hang.
     pub(super) fn is_only_busy(&self) -> bool {
         let (is_exhausted, health) = (self.is_exhausted(), self.lock());
-        let has_hung_threads = health.down.is_some() && health.strays > 0;
+        let has_hung_threads = health.down.is_some() && health.abandoned > 0;
         is_exhausted && !health.is_silent && !has_hung_threads
     }
 
@@ -128,15 +128,15 @@ where
     }
 
     /// Another thread waits for the server, and nobody for that thread.
-    pub(super) fn add_stray(&self) {
-        self.lock().strays += 1;
+    pub(super) fn add_abandoned(&self) {
+        self.lock().abandoned += 1;
     }
 
-    pub(super) fn end_stray(&self) {
-        self.lock().strays -= 1;
+    pub(super) fn end_abandoned(&self) {
+        self.lock().abandoned -= 1;
     }
 
-    /// It gave no response. From now on, sections leave it out, and a thread looks whether it is back.
+    /// It gave no response. From now on, sections leave it out, and a thread probes it.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
@@ -185,7 +185,7 @@ where
     }
 }
 
-/// A thread that looks whether a node is there, until it is or the quorum is dropped.
+/// A thread that probes a node, until it responds or the quorum is dropped.
 struct Probe<M>
 where
     M: ManageConnection,

@@ -28,7 +28,7 @@ pub(super) enum Late<A> {
     /// It has come at the last moment.
     Response(A),
     /// Its thread still works on it.
-    Stray,
+    Abandoned,
     Gone,
 }
 
@@ -96,7 +96,7 @@ impl<A> Responses<A> {
             None if matches!(slot, Slot::Gone) => Late::Gone,
             None => {
                 *slot = Slot::Abandoned;
-                Late::Stray
+                Late::Abandoned
             }
         }
     }

@@ -96,7 +96,7 @@ where
                 // Nobody wants it any more.
                 _ if self.common.responses.is_abandoned(self.voice.thread) => return,
                 Task::Execute(order) => self.carry_out(order),
-                Task::Lend { looks } => self.lend(looks),
+                Task::Lend { reads_server_info } => self.lend(reads_server_info),
                 Task::Describe => Reply::Described(self.describe()),
             };
             match self.common.responses.response(self.voice.thread, reply) {
@@ -114,7 +114,7 @@ where
         self.seat = Seat::Holding(guard);
     }
 
-    /// Waits for the next task. Now and then, looks after the session.
+    /// Waits for the next task. Now and then, it checks the session.
     fn next(&mut self, tasks: &Receiver<Task<M>>) -> Option<Task<M>> {
         loop {
             // Tasks don't put it off.
@@ -126,14 +126,14 @@ where
                     Err(RecvTimeoutError::Timeout) => {}
                 }
             }
-            self.look_after();
+            self.check_session();
             self.asked = Instant::now();
         }
     }
 
     /// Asks whether the session still holds the lock, which also keeps it from being idle for too long. If it does not, tries to acquire the
     /// lock again while the closure runs.
-    fn look_after(&mut self) {
+    fn check_session(&mut self) {
         let (members, sent) = (self.common.members.clone(), Instant::now());
         match self.seat {
             _ if members.is_abandoned() => return self.leave(),
@@ -170,8 +170,8 @@ where
     fn join(&mut self) {
         if matches!(self.seat, Seat::Empty) && self.node.check_up().is_ok() {
             // Nobody waits for it.
-            self.node.add_stray();
-            let connecting = scopeguard::guard(self.node.clone(), |node| node.end_stray());
+            self.node.add_abandoned();
+            let connecting = scopeguard::guard(self.node.clone(), |node| node.end_abandoned());
             self.connect();
             drop(connecting);
         }
@@ -308,11 +308,14 @@ where
         Reply::Released { left_open }
     }
 
-    fn lend(&mut self, looks: bool) -> Reply<M> {
+    fn lend(&mut self, reads_server_info: bool) -> Reply<M> {
         let Seat::Holding(mut guard) = std::mem::replace(&mut self.seat, Seat::Empty) else {
             return failed("its session was lost");
         };
-        match looks.then(|| ready(query_with_retry::<Blocking, _, _>(&mut **guard, &ReadServerInfo))).transpose() {
+        match reads_server_info
+            .then(|| ready(query_with_retry::<Blocking, _, _>(&mut **guard, &ReadServerInfo)))
+            .transpose()
+        {
             Ok(found) => {
                 // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
                 if let Some(before) = self.timeouts.take() {
@@ -396,7 +399,7 @@ where
         // Also if a hook panics here.
         let _last = scopeguard::guard((), |()| {
             if common.responses.leave(thread) {
-                node.end_stray();
+                node.end_abandoned();
             }
         });
         if thread::panicking() {

@@ -30,14 +30,14 @@ fn lock(names: &[String]) -> NamedLock {
 /// Of the places of twelve locks, which take two statements: the first and last of each, and one between.
 const PLACES: [usize; 5] = [0, 4, 9, 10, 11];
 
-/// How many of them fulfil the condition, as an onlooker sees it.
-fn count(onlooker: &mut DbConnection, names: &[String], condition: &str) -> usize {
+/// How many of them fulfil the condition, as an observer sees it.
+fn count(observer: &mut DbConnection, names: &[String], condition: &str) -> usize {
     let each: Vec<_> = names.iter().map(|name| condition.replace("name", &format!("'{name}'"))).collect();
     let query = format!(
         "SELECT CAST(0{} AS SIGNED) AS number",
         each.iter().map(|one| format!(" + ({one})")).collect::<String>()
     );
-    number(onlooker, &query).and_then(|count| usize::try_from(count).ok()).expect("a count")
+    number(observer, &query).and_then(|count| usize::try_from(count).ok()).expect("a count")
 }
 
 fn all_held_by(own: u64, names: &[String]) -> bool {
@@ -265,7 +265,7 @@ fn a_wait_for_one_of_many_that_is_interrupted_undoes_those_before_it_and_leaves_
 #[test]
 fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
     let names = names(12);
-    let (mut conn, mut onlooker) = (connect(), connect());
+    let (mut conn, mut observer) = (connect(), connect());
     let (session, dry) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
     let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
     thread::scope(|scope| {
@@ -283,7 +283,7 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
             let own = session.load(Ordering::Relaxed);
             let mut held = 0;
             let outcome: Outcome<()> = lock(&names).run(&mut conn, |_| {
-                held = count(&mut onlooker, &names, &format!("IS_USED_LOCK(name) <=> {own}"));
+                held = count(&mut observer, &names, &format!("IS_USED_LOCK(name) <=> {own}"));
                 Ok(())
             });
             match outcome {
@@ -295,7 +295,7 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
                 Err(NamedLockError::Broken { .. }) => killed += 1,
                 Err(other) => panic!("{other:?}"),
             }
-            let all_free = || count(&mut onlooker, &names, "IS_FREE_LOCK(name)") == names.len();
+            let all_free = || count(&mut observer, &names, "IS_FREE_LOCK(name)") == names.len();
             wait_until("all locks to be free", all_free);
             if !is_alive(own) {
                 conn = connect();

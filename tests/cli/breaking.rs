@@ -2,7 +2,7 @@
 
 use testkit::world::{assert_free_soon, fresh, hold_elsewhere, holder};
 
-use crate::{stage::*, terminal::Terminal};
+use crate::{fixture::*, terminal::Terminal};
 
 #[test]
 fn it_asks_first_and_does_nothing_without_a_yes() {

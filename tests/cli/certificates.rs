@@ -8,7 +8,7 @@ use test_server::{Product, Server};
 use testkit::program::Finished;
 use testkit::world::skip;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// No certificate is for the server's name. That of version 1 is made as in MariaDB's manual.
 const OPENSSL: &str = "set -e

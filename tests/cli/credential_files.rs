@@ -5,8 +5,8 @@ use std::fs;
 use testkit::{program::Finished, world::server};
 
 use crate::{
+    fixture::*,
     login::{IN_URL, PASSWORD, account, url_of},
-    stage::*,
 };
 
 fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {

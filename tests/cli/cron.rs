@@ -7,7 +7,7 @@ use testkit::{
     world::{PATIENCE, assert_free, fresh, get_lock, hold_elsewhere, number, process_list, server, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// The commands that need a server, with what else they need.
 const ON_SERVER: [&[&str]; 5] = [

@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::{Pid, Signal, getpgid, getsid, kill_process, kill_process_group};
 use testkit::{program::Program, proxy::Proxy, world::*};
 
-use crate::{stage::*, terminal::Terminal};
+use crate::{fixture::*, terminal::Terminal};
 
 /// Returns the process id that a script prints as `label=…;`.
 #[track_caller]

@@ -4,7 +4,7 @@ use diesel::connection::SimpleConnection;
 use serde_json::Value;
 use test_server::Server;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Exit status, first word, and the same in JSON.
 #[track_caller]

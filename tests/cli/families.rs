@@ -8,7 +8,7 @@ use diesel_named_lock::{
 use serde_json::Value;
 use testkit::world::{assert_free, assert_free_soon, connect, fresh, wait_until};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn hold(lock: NamedLock) -> (u64, NamedLockGuard<MysqlConnection>) {
     let guard = lock.acquire(connect()).unwrap_or_else(|failed| panic!("{}", failed.error));

@@ -6,7 +6,7 @@ use testkit::{
     world::{assert_free, fresh},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn run(database: &Database, name: &str, options: &[&str]) -> Finished {
     let shows = ["--", "sh", "-c", "echo token ${NAMED_LOCK_TOKEN-none}"];

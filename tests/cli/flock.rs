@@ -2,7 +2,7 @@
 
 use testkit::{program::Program, world::fresh};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Runs each line with both programs, while another process holds the lock with the option `held`.
 fn assert_same(held: Option<&str>, lines: &[&str]) {

@@ -3,7 +3,7 @@
 use diesel::connection::SimpleConnection;
 use testkit::{database::database, formats::*, world::server};
 
-use crate::stage;
+use crate::fixture;
 
 #[test]
 fn it_prints_the_tables_that_are_requested_or_all() {
@@ -14,7 +14,7 @@ fn it_prints_the_tables_that_are_requested_or_all() {
         (&["--jobs", "--fence"], true, true),
     ] {
         let database = database();
-        stage::init(&database, options);
+        fixture::init(&database, options);
         let has = ["named_lock_fences", "named_lock_ledger"].map(|table| database.has_table(table));
         assert_eq!(has, [fence, jobs], "{options:?}");
     }
@@ -24,11 +24,12 @@ fn it_prints_the_tables_that_are_requested_or_all() {
 fn its_sql_upgrades_the_old_format_that_doctor_reports() {
     for release in ALL_RELEASES {
         let database = database_of(release);
-        let is_reported = || stage::finish(stage::tool_at(&database.url, &["doctor"])).stdout.contains("old format");
+        let is_reported =
+            || fixture::finish(fixture::tool_at(&database.url, &["doctor"])).stdout.contains("old format");
         let before = stored_rows(&database);
         assert_eq!(is_reported(), RELEASES.contains(&release));
         for _ in 0..2 {
-            stage::init(&database, &[]);
+            fixture::init(&database, &[]);
             assert!(!is_reported());
             assert_eq!(stored_rows(&database), before);
         }
@@ -38,9 +39,9 @@ fn its_sql_upgrades_the_old_format_that_doctor_reports() {
 #[test]
 fn it_upgrades_the_tables_of_each_release_itself() {
     for database in RELEASES.map(database_of) {
-        let tool = |arguments: &[&str]| stage::finish(stage::tool_at(&database.url, arguments));
+        let tool = |arguments: &[&str]| fixture::finish(fixture::tool_at(&database.url, arguments));
         let (job, before) = (["run", &database.name, "--once-per", "1d", "--fenced", "true"], stored_rows(&database));
-        stage::assert_one_sentence(&tool(&job).stderr, "run `named-lock init --apply`");
+        fixture::assert_one_sentence(&tool(&job).stderr, "run `named-lock init --apply`");
         for _ in 0..2 {
             assert_eq!(tool(&["init", "--apply"]).status, 0);
             assert_eq!(stored_rows(&database), before);
@@ -54,11 +55,11 @@ fn an_upgrade_that_fails_is_reported() {
     let database = database_of(FIRST_RELEASE);
     let mut reader = database.connect();
     reader.batch_execute("BEGIN; DELETE FROM named_lock_ledger").unwrap();
-    let blocked = stage::finish(stage::tool_at(&database.url, &["init", "--apply"]));
+    let blocked = fixture::finish(fixture::tool_at(&database.url, &["init", "--apply"]));
     assert_eq!(blocked.status, 69);
-    stage::assert_one_sentence(&blocked.stderr, "can't be created or upgraded: Lock wait timeout");
+    fixture::assert_one_sentence(&blocked.stderr, "can't be created or upgraded: Lock wait timeout");
     let no_database = server().tcp_url().trim_end_matches("test");
-    assert_eq!(stage::finish(stage::tool_at(no_database, &["init", "--apply"])).status, 64);
+    assert_eq!(fixture::finish(fixture::tool_at(no_database, &["init", "--apply"])).status, 64);
 }
 
 #[cfg(feature = "migrations")]
@@ -71,7 +72,7 @@ fn it_waits_for_an_application_s_migrations_which_also_work_after_it() {
     let database = database_named(fresh("Shop"));
     let mut conn = database.connect();
     let migrating = database_lock(&mut conn).unwrap().acquire(database.connect()).unwrap();
-    let hosts = [(); 2].map(|()| Program::start(&mut stage::tool_at(&database.url, &["init", "--apply"])));
+    let hosts = [(); 2].map(|()| Program::start(&mut fixture::tool_at(&database.url, &["init", "--apply"])));
     let waiters =
         format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock' AND DB = DATABASE()", process_list());
     wait_until("both hosts to wait", || number(&mut conn, &waiters) == Some(2));

@@ -6,7 +6,7 @@ use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
 use testkit::{database::database, world::id};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn the_last_run_of_each_job_and_key_is_listed() {

@@ -9,7 +9,7 @@ use testkit::{
     world::{connect, fresh, hold_elsewhere, id, is_mysql, skip, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn listed() -> String {
     let list = finish(tool(&["list"]));

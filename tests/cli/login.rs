@@ -8,7 +8,7 @@ use testkit::{
     world::{connect, fresh, has_tls, is_mysql, server, skip, wait_until},
 };
 
-use crate::{stage::*, terminal::Terminal};
+use crate::{fixture::*, terminal::Terminal};
 
 /// With characters that mean something in a URL.
 pub const PASSWORD: &str = "p@ss/w:rd#%";

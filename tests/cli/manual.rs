@@ -4,7 +4,7 @@ use std::process::Command;
 
 use testkit::program::Program;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn there_is_a_manual_page_of_each_command_with_its_exit_statuses() {

@@ -6,8 +6,8 @@ use diesel::connection::SimpleConnection;
 use testkit::{program::Finished, world::*};
 
 use crate::{
+    fixture::*,
     login::{PASSWORD, account},
-    stage::*,
 };
 
 /// Runs `line` with `$FILE` as the option for this file. The default socket is that of the test server.

@@ -5,7 +5,7 @@ use diesel_named_lock::leadership::LeaderElection;
 use rustix::process::Signal;
 use testkit::{backend::DbConnection, clusters::start, database::Database, program::Program, world::*};
 
-use crate::{run_as_job::Job, stage::*};
+use crate::{fixture::*, run_as_job::Job};
 
 /// The backup lasts as long as the connection.
 fn back_up(database: &Database, mode: &str) -> DbConnection {

@@ -7,7 +7,7 @@ use std::{
 
 use testkit::world::{fresh, hold_elsewhere, server, skip};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_closed_pipe_is_no_panic_and_changes_no_status() {

@@ -5,7 +5,7 @@ use std::process::Command;
 use test_server::Server;
 use testkit::world::{fresh, get_lock, hold_elsewhere, id};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Nothing listens there.
 const REFUSING: &str = "mysql://root@127.0.0.1:1/test";

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use testkit::{database::database, program::Program, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Returns the rest of the line that begins with `prefix`, and the folder that replaces `/srv/shop`, with `program` in it.
 fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {

@@ -17,7 +17,7 @@ use testkit::{
 };
 
 use crate::{
-    stage::{assert_one_sentence, connect_to, container, finish, private_server, tool, tool_at},
+    fixture::{assert_one_sentence, connect_to, container, finish, private_server, tool, tool_at},
     terminal::Terminal,
 };
 

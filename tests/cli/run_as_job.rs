@@ -10,7 +10,7 @@ use testkit::{
     world::{holder, kill},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// A job with the name of its database.
 pub struct Job(pub Database);

@@ -6,7 +6,7 @@ use testkit::{
     world::{assert_free, fresh, holder, kill, number},
 };
 
-use crate::{stage::*, terminal::Terminal};
+use crate::{fixture::*, terminal::Terminal};
 
 const WAITS: [&str; 4] = ["--", "sh", "-c", "echo ready; read line; exit 0"];
 

@@ -5,7 +5,7 @@ use testkit::{database::database, program::Program, world::*};
 
 use crate::{
     descendants::{assert_still_held, is_running, pid},
-    stage::*,
+    fixture::*,
 };
 
 /// Runs `line` with nothing for `$LOCK`, and with `named-lock run`. Once it is ready, `stop` gets it.

@@ -13,7 +13,7 @@ use testkit::{
     world::{id, wait_until},
 };
 
-use crate::{stage::*, terminal::Terminal};
+use crate::{fixture::*, terminal::Terminal};
 
 const COLUMNS: u16 = 100;
 

@@ -1,4 +1,4 @@
-//! A part of a stage: a runtime, and an async pool of one.
+//! A part of a fixture: a runtime, and an async pool of one.
 
 use std::{
     future::pending,
@@ -22,16 +22,16 @@ use tokio::{
 };
 
 use crate::{
+    fixture::{Fixture, Work},
     scenario::Outcome,
     sql::PATIENCE,
-    stage::{Stage, Work},
 };
 
 type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 pub type Conn = bb8::PooledConnection<'static, AsyncDbConnection>;
 
 pub struct Room<'s> {
-    stage: &'s Stage,
+    fixture: &'s Fixture,
     runtime: Runtime,
     pool: bb8::Pool<AsyncDbConnection>,
 }
@@ -47,25 +47,25 @@ async fn number(conn: &mut Conn, query: &str) -> i64 {
 }
 
 impl<'s> Room<'s> {
-    pub fn on(stage: &'s Stage) -> Self {
-        Self::at(stage, stage.server.tcp_url())
+    pub fn on(fixture: &'s Fixture) -> Self {
+        Self::at(fixture, fixture.server.tcp_url())
     }
 
-    pub fn at(stage: &'s Stage, url: &str) -> Self {
-        Self::of(Builder::new_multi_thread().worker_threads(2).enable_all().build(), stage, url)
+    pub fn at(fixture: &'s Fixture, url: &str) -> Self {
+        Self::of(Builder::new_multi_thread().worker_threads(2).enable_all().build(), fixture, url)
     }
 
-    pub fn with_a_clock_to_stop(stage: &'s Stage, url: &str) -> Self {
-        Self::of(Builder::new_current_thread().enable_all().build(), stage, url)
+    pub fn with_a_clock_to_stop(fixture: &'s Fixture, url: &str) -> Self {
+        Self::of(Builder::new_current_thread().enable_all().build(), fixture, url)
     }
 
-    fn of(runtime: std::io::Result<Runtime>, stage: &'s Stage, url: &str) -> Self {
+    fn of(runtime: std::io::Result<Runtime>, fixture: &'s Fixture, url: &str) -> Self {
         let runtime = runtime.expect("a runtime");
         // Otherwise mysql_async leaves a network on this host for the server's socket. What else stands there is for the C library.
         let url = format!("{}?prefer_socket=false", url.split('?').next().unwrap_or(url));
         let builder = bb8::Pool::builder().max_size(1).connection_timeout(PATIENCE);
         let pool = runtime.block_on(builder.build(Manager::new(url))).expect("a pool");
-        Self { stage, runtime, pool }
+        Self { fixture, runtime, pool }
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -84,14 +84,14 @@ impl<'s> Room<'s> {
             conn.batch_execute("SET @known = 1").await.expect("a working connection");
             let id = number(&mut conn, "SELECT CONNECTION_ID() AS number").await;
             let id = u64::try_from(id).expect("a connection id");
-            self.stage.track(id);
+            self.fixture.track(id);
             (conn, id)
         })
     }
 
     /// Runs a section whose closure does this, and notes what its caller sees.
     pub fn section(&self, conn: &mut Conn, meanwhile: impl FnOnce() + Send) {
-        let lock = NamedLock::from(self.stage.lock());
+        let lock = NamedLock::from(self.fixture.lock());
         let work = async move |_: &mut Conn| -> Work {
             meanwhile();
             Ok(())
@@ -100,7 +100,7 @@ impl<'s> Room<'s> {
     }
 
     pub fn saw(&self, ended: Result<Section<Work>, NamedLockError>) {
-        self.stage.saw(match ended {
+        self.fixture.saw(match ended {
             Err(error) | Ok(Section { value: Err(error), .. } | Section { error: Some(error), .. }) => {
                 Outcome::of(&error)
             }
@@ -110,7 +110,7 @@ impl<'s> Room<'s> {
 
     /// A section that does not end.
     pub fn pending(&self, conn: &mut Conn) -> impl Future<Output = Result<Section<Work>, NamedLockError>> + Send {
-        let lock = NamedLock::from(self.stage.lock());
+        let lock = NamedLock::from(self.fixture.lock());
         lock.section(conn, async |_| pending::<Work>().await)
     }
 
@@ -127,12 +127,12 @@ impl<'s> Room<'s> {
                 until = timeout(PATIENCE, until) => until.unwrap_or_else(|_| panic!("waited {PATIENCE:?} in vain for {what}")),
             }
         });
-        self.stage.saw(Outcome::Dropped);
+        self.fixture.saw(Outcome::Dropped);
     }
 
     /// Checks in, looks whether the lock is free, then what the pool serves.
     pub fn free_and_serves(&self, conn: Conn) {
-        self.stage.free_now();
+        self.fixture.free_now();
         self.serves_after(conn);
     }
 
@@ -147,15 +147,15 @@ impl<'s> Room<'s> {
         self.block_on(async {
             let mut conn = self.pool.get_owned().await.expect("a checkout after the fault");
             let known = number(&mut conn, "SELECT @known IS NOT NULL AS number").await == 1;
-            let lock = NamedLock::from(self.stage.lock().no_wait());
+            let lock = NamedLock::from(self.fixture.lock().no_wait());
             let outcome: Work = lock
                 .run_transaction(&mut conn, async |conn| {
                     sql_query("SELECT 1").execute(conn).await?;
                     Ok(())
                 })
                 .await;
-            self.stage.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
-            self.stage.served(known, number(&mut conn, "SELECT CONNECTION_ID() AS number").await as u64, start);
+            self.fixture.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
+            self.fixture.served(known, number(&mut conn, "SELECT CONNECTION_ID() AS number").await as u64, start);
         });
     }
 }

@@ -5,10 +5,10 @@ use std::{io::Read, os::unix::process::ExitStatusExt, time::Instant};
 use testkit::child::{self, Child};
 
 use crate::{
+    fixture::{Fixture, Work},
     lock::Kind,
     scenario::{Outcome::*, SOON, Scenario, scenario},
     sql::{PATIENCE, connect, id},
-    stage::{Stage, Work},
 };
 
 const SIGKILL: i32 = 9;
@@ -41,35 +41,35 @@ pub fn main(arguments: &[String]) {
 }
 
 /// A client, and its connection id.
-pub fn start(stage: &Stage) -> (Child, u64) {
-    let mut client = Child::start(&[stage.server.url(), &stage.name, &stage.kind.word()], &[]);
+pub fn start(fixture: &Fixture) -> (Child, u64) {
+    let mut client = Child::start(&[fixture.server.url(), &fixture.name, &fixture.kind.word()], &[]);
     let id = client.hear().parse().expect("a connection id");
     (client, id)
 }
 
-pub fn kill(client: Child, stage: &Stage) {
+pub fn kill(client: Child, fixture: &Fixture) {
     let status = client.kill();
-    stage.check(status.signal() == Some(SIGKILL), &format!("the client ended with {status}"));
-    stage.saw(ProcessKilled);
+    fixture.check(status.signal() == Some(SIGKILL), &format!("the client ended with {status}"));
+    fixture.saw(ProcessKilled);
 }
 
-pub fn client_killed_while_holding(stage: &Stage) {
+pub fn client_killed_while_holding(fixture: &Fixture) {
     for _ in 0..10 {
-        let (mut client, own) = start(stage);
+        let (mut client, own) = start(fixture);
         assert_eq!(client.hear(), "holding");
-        assert_eq!(stage.holder(), Some(own));
+        assert_eq!(fixture.holder(), Some(own));
         let killed = Instant::now();
-        kill(client, stage);
-        stage.free_since(killed);
+        kill(client, fixture);
+        fixture.free_since(killed);
     }
 }
 
-fn client_killed_while_waiting(stage: &Stage) {
+fn client_killed_while_waiting(fixture: &Fixture) {
     for _ in 0..10 {
-        let rival = stage.rival();
-        let (client, own) = start(stage);
-        stage.until_waiting(own);
-        kill(client, stage);
-        stage.free_after(rival);
+        let rival = fixture.rival();
+        let (client, own) = start(fixture);
+        fixture.until_waiting(own);
+        kill(client, fixture);
+        fixture.free_after(rival);
     }
 }

@@ -5,9 +5,9 @@ use std::mem;
 use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 
 use crate::{
+    fixture::{Checkout, Fixture},
     scenario::{Outcome::*, Scenario, Served::*, scenario},
     sql::{id, number, release_lock},
-    stage::{Checkout, Stage},
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -24,81 +24,81 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn with_another_connection(stage: &Stage, put: impl FnOnce(&mut Checkout), look: impl FnOnce(&mut Checkout)) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |conn| {
+fn with_another_connection(fixture: &Fixture, put: impl FnOnce(&mut Checkout), look: impl FnOnce(&mut Checkout)) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         put(conn);
         Result::Ok(())
     });
-    stage.free_now();
+    fixture.free_now();
     look(&mut conn);
-    stage.until_gone(own);
+    fixture.until_gone(own);
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
-fn connection_swapped(stage: &Stage) {
-    let mut other = stage.connect();
+fn connection_swapped(fixture: &Fixture) {
+    let mut other = fixture.connect();
     let others = id(&mut other);
     with_another_connection(
-        stage,
+        fixture,
         |conn| mem::swap(&mut **conn, &mut other),
         |conn| {
-            stage.check(id(conn) == others, "the session that was swapped in was harmed");
+            fixture.check(id(conn) == others, "the session that was swapped in was harmed");
         },
     );
 }
 
-fn connection_forgotten(stage: &Stage) {
-    with_another_connection(stage, |conn| mem::forget(mem::replace(&mut **conn, stage.connect())), |_| ());
+fn connection_forgotten(fixture: &Fixture) {
+    with_another_connection(fixture, |conn| mem::forget(mem::replace(&mut **conn, fixture.connect())), |_| ());
 }
 
-fn connection_replaced(stage: &Stage) {
-    with_another_connection(stage, |conn| **conn = stage.connect(), |_| ());
+fn connection_replaced(fixture: &Fixture) {
+    with_another_connection(fixture, |conn| **conn = fixture.connect(), |_| ());
 }
 
-fn lock_released_by_hand(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
+fn lock_released_by_hand(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
     let mut thief = None;
-    stage.section(&stage.lock(), &mut conn, |conn| {
-        assert!(release_lock(conn, &stage.name)?);
-        thief = Some(stage.rival());
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
+        assert!(release_lock(conn, &fixture.name)?);
+        thief = Some(fixture.rival());
         Result::Ok(())
     });
-    stage.free_after(thief.expect("the work has run"));
+    fixture.free_after(thief.expect("the work has run"));
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
-fn raw_begin_left_open(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
-    let table = stage.table();
-    stage.section(&stage.lock(), &mut conn, |conn| {
+fn raw_begin_left_open(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
+    let table = fixture.table();
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         conn.batch_execute("BEGIN")?;
         sql_query(format!("UPDATE {table} SET a = 7")).execute(conn)?;
         Result::Ok(())
     });
-    stage.check(stage.value_in(&table) == Some(0), "the raw transaction was committed");
+    fixture.check(fixture.value_in(&table) == Some(0), "the raw transaction was committed");
     let query = format!("SELECT a AS number FROM {table}");
-    stage.check(number(&mut conn, &query) == Some(7), "the raw transaction was rolled back");
-    stage.free_and_serves(conn, &pool);
+    fixture.check(number(&mut conn, &query) == Some(7), "the raw transaction was rolled back");
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn transaction_left_open(stage: &Stage) {
+fn transaction_left_open(fixture: &Fixture) {
     use diesel::connection::{AnsiTransactionManager, TransactionManager};
 
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
-    let table = stage.table();
-    stage.section(&stage.lock(), &mut conn, |conn| {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
+    let table = fixture.table();
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         AnsiTransactionManager::begin_transaction(&mut **conn)?;
         sql_query(format!("UPDATE {table} SET a = 7")).execute(conn)?;
         Result::Ok(())
     });
     let query = format!("SELECT a AS number FROM {table}");
-    stage.check(number(&mut conn, &query) == Some(0), "the transaction was not rolled back");
-    stage.free_and_serves(conn, &pool);
+    fixture.check(number(&mut conn, &query) == Some(0), "the transaction was not rolled back");
+    fixture.free_and_serves(conn, &pool);
 }

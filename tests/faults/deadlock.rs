@@ -6,9 +6,9 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 use diesel_named_lock::NamedLock;
 
 use crate::{
+    fixture::{Checkout, Fixture, joined},
     scenario::{Outcome::*, Scenario, Served::*, scenario},
     sql::{PATIENCE, get_lock, id},
-    stage::{Checkout, Stage, joined},
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -23,14 +23,14 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn deadlock_between_named_locks(stage: &Stage) {
-    let pools = [stage.pool(), stage.pool()];
-    let [(mut one, id_of_one), (mut two, _)] = [stage.checkout(&pools[0]), stage.checkout(&pools[1])];
-    let second = NamedLock::new(format!("{}_second", stage.name)).expect("a valid name").timeout(PATIENCE);
-    let first = stage.lock();
+fn deadlock_between_named_locks(fixture: &Fixture) {
+    let pools = [fixture.pool(), fixture.pool()];
+    let [(mut one, id_of_one), (mut two, _)] = [fixture.checkout(&pools[0]), fixture.checkout(&pools[1])];
+    let second = NamedLock::new(format!("{}_second", fixture.name)).expect("a valid name").timeout(PATIENCE);
+    let first = fixture.lock();
     let both_hold = Barrier::new(2);
     let cross = |conn: &mut Checkout, outer: &NamedLock, inner: &NamedLock, until: &dyn Fn()| {
-        stage.section(outer, conn, |conn| {
+        fixture.section(outer, conn, |conn| {
             both_hold.wait();
             until();
             inner.run(conn, |_| Result::Ok(()))
@@ -39,39 +39,39 @@ fn deadlock_between_named_locks(stage: &Stage) {
     thread::scope(|scope| {
         let one = scope.spawn(|| cross(&mut one, &first, &second, &|| ()));
         // Of two that begin to wait at the same moment, a server may refuse both.
-        cross(&mut two, &second, &first, &|| stage.until_waiting(id_of_one));
+        cross(&mut two, &second, &first, &|| fixture.until_waiting(id_of_one));
         joined(one);
     });
-    stage.free_now();
+    fixture.free_now();
     for (conn, pool) in [one, two].into_iter().zip(&pools) {
         drop(conn);
-        stage.serves(pool);
+        fixture.serves(pool);
     }
 }
 
-fn deadlock_with_a_row(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
+fn deadlock_with_a_row(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
     conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").expect("SET");
-    let update = format!("UPDATE {} SET a = a + 1", stage.table());
-    let mut other = stage.connect();
+    let update = format!("UPDATE {} SET a = a + 1", fixture.table());
+    let mut other = fixture.connect();
     let others = id(&mut other);
     other.batch_execute("BEGIN").expect("BEGIN");
     sql_query(&update).execute(&mut other).expect("an UPDATE");
     thread::scope(|scope| {
         let mut queue = None;
-        stage.section(&stage.lock(), &mut conn, |conn| {
-            queue = Some(scope.spawn(|| get_lock(&mut other, &stage.name, PATIENCE)));
-            stage.until_waiting(others);
+        fixture.section(&fixture.lock(), &mut conn, |conn| {
+            queue = Some(scope.spawn(|| get_lock(&mut other, &fixture.name, PATIENCE)));
+            fixture.until_waiting(others);
             sql_query(&update).execute(conn)?;
             Result::Ok(())
         });
         let got = queue.map(joined);
-        stage.check(matches!(got, Some(Result::Ok(true))), "the other session did not get the named lock");
+        fixture.check(matches!(got, Some(Result::Ok(true))), "the other session did not get the named lock");
     });
-    stage.check(stage.holder() == Some(others), "the section holds the lock still");
+    fixture.check(fixture.holder() == Some(others), "the section holds the lock still");
     other.batch_execute("COMMIT").expect("COMMIT");
     drop(other);
-    stage.until_free();
-    stage.free_and_serves(conn, &pool);
+    fixture.until_free();
+    fixture.free_and_serves(conn, &pool);
 }

@@ -14,10 +14,10 @@ use testkit::{
 };
 
 use crate::{
+    fixture::{Checkout, Connections, Fixture, catch},
     scenario::{Fate, Outcome, Outcome::*, SOON, Scenario, Served::*, scenario},
     server,
     sql::{PATIENCE, connect},
-    stage::{Checkout, Connections, Stage, catch},
 };
 
 pub const OFTEN: Duration = Duration::from_millis(20);
@@ -57,7 +57,7 @@ pub fn scenarios() -> Vec<Scenario> {
 type Watched = WatchedGuard<NamedLockGuard<Checkout>>;
 
 /// Holds the lock by a watched guard until `meanwhile` has done something to it; then releases it.
-fn guarded(stage: &Stage, lock: &NamedLock, conn: Checkout, meanwhile: impl FnOnce(&Watched)) -> Checkout {
+fn guarded(fixture: &Fixture, lock: &NamedLock, conn: Checkout, meanwhile: impl FnOnce(&Watched)) -> Checkout {
     let guard = lock.acquire(conn).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(OFTEN).unwrap_or_else(|failed| panic!("{failed}"));
     meanwhile(&watched);
@@ -65,99 +65,99 @@ fn guarded(stage: &Stage, lock: &NamedLock, conn: Checkout, meanwhile: impl FnOn
         Result::Ok(conn) => (Ok, conn),
         Err(GuardError { conn, error }) => (Outcome::of(&error), conn),
     };
-    stage.saw(outcome);
+    fixture.saw(outcome);
     conn
 }
 
-fn until_lost(stage: &Stage, watched: &Watched) {
-    stage.check(watched.lost(PATIENCE), "the loss was not told");
+fn until_lost(fixture: &Fixture, watched: &Watched) {
+    fixture.check(watched.lost(PATIENCE), "the loss was not told");
 }
 
-fn connection_killed(stage: &Stage) {
-    let pool = stage.pool();
-    let (conn, own) = stage.checkout(&pool);
-    let conn = guarded(stage, &stage.lock(), conn, |watched| {
+fn connection_killed(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (conn, own) = fixture.checkout(&pool);
+    let conn = guarded(fixture, &fixture.lock(), conn, |watched| {
         let killed = Instant::now();
-        stage.kill(own);
-        stage.free_since(killed);
-        until_lost(stage, watched);
+        fixture.kill(own);
+        fixture.free_since(killed);
+        until_lost(fixture, watched);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// Six times as long as the server lets its session be idle.
-fn kept_alive_for_a_minute(stage: &Stage) {
-    let pool = stage.pool();
-    let (conn, own) = stage.checkout(&pool);
-    let conn = guarded(stage, &stage.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
-        stage.check(!watched.lost(Duration::from_secs(60)), "it was lost");
-        stage.check(stage.holder() == Some(own), "it is not held");
+fn kept_alive_for_a_minute(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (conn, own) = fixture.checkout(&pool);
+    let conn = guarded(fixture, &fixture.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
+        fixture.check(!watched.lost(Duration::from_secs(60)), "it was lost");
+        fixture.check(fixture.holder() == Some(own), "it is not held");
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn server_killed(stage: &Stage) {
-    server::killed(stage, |conn, kill| {
-        guarded(stage, &stage.lock(), conn, |watched| {
+fn server_killed(fixture: &Fixture) {
+    server::killed(fixture, |conn, kill| {
+        guarded(fixture, &fixture.lock(), conn, |watched| {
             kill();
-            until_lost(stage, watched);
+            until_lost(fixture, watched);
         })
     });
 }
 
-fn server_stopped(stage: &Stage) {
-    let pool = stage.pool();
-    let (conn, _) = stage.checkout(&pool);
-    let conn = guarded(stage, &stage.lock(), conn, |watched| {
-        stop(&stage.server);
-        stage.check(!watched.lost(Duration::from_millis(500)), "a server that is silent for a while is no loss");
-        resume(&stage.server);
+fn server_stopped(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (conn, _) = fixture.checkout(&pool);
+    let conn = guarded(fixture, &fixture.lock(), conn, |watched| {
+        stop(&fixture.server);
+        fixture.check(!watched.lost(Duration::from_millis(500)), "a server that is silent for a while is no loss");
+        resume(&fixture.server);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn through_a_network(stage: &Stage) -> (Proxy, Connections) {
-    let network = Proxy::to(&stage.server);
-    let pool = stage.pool_at(network.url());
+fn through_a_network(fixture: &Fixture) -> (Proxy, Connections) {
+    let network = Proxy::to(&fixture.server);
+    let pool = fixture.pool_at(network.url());
     (network, pool)
 }
 
-fn network_reset(stage: &Stage) {
-    let (network, pool) = through_a_network(stage);
-    let (conn, _) = stage.checkout(&pool);
-    let conn = guarded(stage, &stage.lock(), conn, |watched| {
+fn network_reset(fixture: &Fixture) {
+    let (network, pool) = through_a_network(fixture);
+    let (conn, _) = fixture.checkout(&pool);
+    let conn = guarded(fixture, &fixture.lock(), conn, |watched| {
         let reset = Instant::now();
         network.reset();
-        stage.free_since(reset);
-        until_lost(stage, watched);
+        fixture.free_since(reset);
+        until_lost(fixture, watched);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn network_partition(stage: &Stage) {
-    let (network, pool) = through_a_network(stage);
-    let (conn, _) = stage.checkout(&pool);
-    let conn = guarded(stage, &stage.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
+fn network_partition(fixture: &Fixture) {
+    let (network, pool) = through_a_network(fixture);
+    let (conn, _) = fixture.checkout(&pool);
+    let conn = guarded(fixture, &fixture.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
         let silent = Instant::now();
         network.partition();
-        until_lost(stage, watched);
-        stage.free_since(silent);
+        until_lost(fixture, watched);
+        fixture.free_since(silent);
         network.resume();
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// A pool takes no connection back from a thread that panics.
-fn dropped_by_a_panic(stage: &Stage) {
-    let pool = stage.pool();
-    let (conn, _) = stage.checkout(&pool);
+fn dropped_by_a_panic(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (conn, _) = fixture.checkout(&pool);
     let unwound = catch(|| {
-        guarded(stage, &stage.lock(), conn, |_| std::panic::panic_any(crate::perform::ON_PURPOSE));
+        guarded(fixture, &fixture.lock(), conn, |_| std::panic::panic_any(crate::perform::ON_PURPOSE));
     });
-    stage.check(unwound.is_err(), "the panic is resumed");
-    stage.saw(Panicked);
-    stage.free_now();
-    stage.serves(&pool);
+    fixture.check(unwound.is_err(), "the panic is resumed");
+    fixture.saw(Panicked);
+    fixture.free_now();
+    fixture.serves(&pool);
 }
 
 /// In a child: prints that it holds the lock. When told to continue, prints whether it is lost, and the outcome of the release.
@@ -172,16 +172,16 @@ pub fn main(arguments: &[String]) {
     child::say(watched.into_guard().release().err().is_some_and(|failed| Outcome::of(&failed.error) == Lost));
 }
 
-fn client_stopped(stage: &Stage) {
-    let mut client = Child::start(&[stage.server.url(), &stage.name, CHILD], &[]);
+fn client_stopped(fixture: &Fixture) {
+    let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD], &[]);
     assert_eq!(client.hear(), "holding");
     let process = Pid::from_raw(client.id() as i32).expect("a process id");
     let stopped = Instant::now();
     kill_process(process, Signal::STOP).expect("a process that lives");
-    stage.free_since(stopped);
+    fixture.free_since(stopped);
     kill_process(process, Signal::CONT).expect("a process that lives");
     client.go();
-    stage.check(client.hear() == "true", "the loss was not known at once");
-    stage.check(client.hear() == "true", "the release did not say so");
-    stage.saw(Lost);
+    fixture.check(client.hear() == "true", "the loss was not known at once");
+    fixture.check(client.hear() == "true", "the release did not say so");
+    fixture.saw(Lost);
 }

@@ -15,10 +15,10 @@ use diesel_named_lock::pool::NamedLockPool;
 use testkit::proxy::Proxy;
 
 use crate::{
+    fixture::{Checkout, Connections, Fixture, Locks, joined},
+    observer::Failures,
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::{PATIENCE, id, wait_until},
-    stage::{Checkout, Connections, Locks, Stage, joined},
-    witness::Failures,
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -51,7 +51,7 @@ fn locks(pool: &Connections) -> Locks {
 /// Runs two sections, the second one in line behind the first for so long. `at_end` is the end of the first one's work,
 /// `in_next` the second one's.
 fn two_in_line(
-    stage: &Stage,
+    fixture: &Fixture,
     locks: &Locks,
     timeout: Duration,
     at_end: impl FnOnce(u64) + Send,
@@ -60,16 +60,16 @@ fn two_in_line(
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let first = scope.spawn(move || {
-            stage.section_in_turn(&stage.lock(), locks, |conn| {
+            fixture.section_in_turn(&fixture.lock(), locks, |conn| {
                 let own = id(conn);
                 entered.send(()).expect("somebody waits for it");
-                wait_until("the next one to be in line", || waiting(stage, locks) == 1);
+                wait_until("the next one to be in line", || waiting(fixture, locks) == 1);
                 at_end(own);
                 Result::Ok(())
             })
         });
         has_entered.recv_timeout(PATIENCE).expect("the first one gets in");
-        stage.section_in_turn(&stage.lock().timeout(timeout), locks, |conn| {
+        fixture.section_in_turn(&fixture.lock().timeout(timeout), locks, |conn| {
             in_next(conn);
             Result::Ok(())
         });
@@ -77,30 +77,30 @@ fn two_in_line(
     });
 }
 
-fn waiting(stage: &Stage, locks: &Locks) -> usize {
-    locks.waiting(&stage.lock().names()[0])
+fn waiting(fixture: &Fixture, locks: &Locks) -> usize {
+    locks.waiting(&fixture.lock().names()[0])
 }
 
 /// How far the server is with the kill when it is asked differs from round to round.
-fn connection_killed(stage: &Stage) {
+fn connection_killed(fixture: &Fixture) {
     for _ in 0..20 {
-        let pool = stage.pool();
-        stage.checkout(&pool);
-        two_in_line(stage, &locks(&pool), PATIENCE, |own| stage.kill(own), |_| ());
-        stage.free_now();
-        stage.serves(&pool);
+        let pool = fixture.pool();
+        fixture.checkout(&pool);
+        two_in_line(fixture, &locks(&pool), PATIENCE, |own| fixture.kill(own), |_| ());
+        fixture.free_now();
+        fixture.serves(&pool);
     }
 }
 
 /// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have interrupted.
-fn query_killed(stage: &Stage) {
+fn query_killed(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
-    let pool = stage.pool();
+    let pool = fixture.pool();
     let interrupted = Failures::default();
-    let (begin, can_be) = (Instant::now(), stage.short_statements_are_interrupted());
-    while interrupted.all() < ENOUGH && stage.tries(begin, interrupted.all() > 0 || !can_be) {
-        let (mut conn, own) = stage.checkout(&pool);
-        interrupted.watch(&mut conn, stage);
+    let (begin, can_be) = (Instant::now(), fixture.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && fixture.tries(begin, interrupted.all() > 0 || !can_be) {
+        let (mut conn, own) = fixture.checkout(&pool);
+        interrupted.watch(&mut conn, fixture);
         drop(conn);
         let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
         let stop = || dry.store(true, Ordering::Relaxed);
@@ -108,68 +108,68 @@ fn query_killed(stage: &Stage) {
             scope.spawn(|| {
                 start.wait();
                 while !dry.load(Ordering::Relaxed) {
-                    let _ = stage.try_kill_query(own);
+                    let _ = fixture.try_kill_query(own);
                 }
             });
             let begin = |_| {
                 start.wait();
             };
-            two_in_line(stage, &locks(&pool), PATIENCE, begin, |_| stop());
+            two_in_line(fixture, &locks(&pool), PATIENCE, begin, |_| stop());
             stop();
         });
-        stage.free_now();
+        fixture.free_now();
     }
-    stage.check(interrupted.all() > 0 || !can_be, "no query was interrupted");
-    stage.note(format!(
+    fixture.check(interrupted.all() > 0 || !can_be, "no query was interrupted");
+    fixture.note(format!(
         "{} queries failed, {} of them with the lock still held",
         interrupted.all(),
         interrupted.held()
     ));
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
 /// The network is silent from the end of the first one's work on, until `meanwhile` has done something about it.
-fn silent(stage: &Stage, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Locks) + Send) {
-    let network = Proxy::to(&stage.server);
-    let pool = stage.pool_at(network.url());
-    let (_, own) = stage.checkout(&pool);
+fn silent(fixture: &Fixture, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Locks) + Send) {
+    let network = Proxy::to(&fixture.server);
+    let pool = fixture.pool_at(network.url());
+    let (_, own) = fixture.checkout(&pool);
     let locks = locks(&pool);
     thread::scope(|scope| {
         scope.spawn(|| {
             network.until_withheld();
-            stage.check(stage.holder() == Some(own), "the session holds the lock no more");
+            fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
             meanwhile(&network, &locks);
         });
-        two_in_line(stage, &locks, timeout, |_| network.partition(), |_| ());
+        two_in_line(fixture, &locks, timeout, |_| network.partition(), |_| ());
     });
-    stage.free_now();
-    stage.serves(&pool);
+    fixture.free_now();
+    fixture.serves(&pool);
 }
 
-fn partition_then_resumed(stage: &Stage) {
-    silent(stage, PATIENCE, |network, locks| {
-        stage.check(waiting(stage, locks) == 1, "the next one did not wait for the response");
+fn partition_then_resumed(fixture: &Fixture) {
+    silent(fixture, PATIENCE, |network, locks| {
+        fixture.check(waiting(fixture, locks) == 1, "the next one did not wait for the response");
         network.resume();
     });
 }
 
-fn partition_then_closed(stage: &Stage) {
-    silent(stage, PATIENCE, |network, _| network.close());
+fn partition_then_closed(fixture: &Fixture) {
+    silent(fixture, PATIENCE, |network, _| network.close());
 }
 
-fn next_one_gives_up(stage: &Stage) {
+fn next_one_gives_up(fixture: &Fixture) {
     // It is to be seen in line before, also on a busy machine. After 10 seconds, it would get the turn.
-    silent(stage, Duration::from_secs(6), |network, locks| {
-        wait_until("the next one to give up", || waiting(stage, locks) == 0);
+    silent(fixture, Duration::from_secs(6), |network, locks| {
+        wait_until("the next one to give up", || waiting(fixture, locks) == 0);
         network.resume();
     });
 }
 
-fn reset(stage: &Stage) {
-    let network = Proxy::to(&stage.server);
-    let pool = stage.pool_at(network.url());
-    stage.checkout(&pool);
-    two_in_line(stage, &locks(&pool), PATIENCE, |_| network.reset(), |_| ());
-    stage.free_now();
-    stage.serves(&pool);
+fn reset(fixture: &Fixture) {
+    let network = Proxy::to(&fixture.server);
+    let pool = fixture.pool_at(network.url());
+    fixture.checkout(&pool);
+    two_in_line(fixture, &locks(&pool), PATIENCE, |_| network.reset(), |_| ());
+    fixture.free_now();
+    fixture.serves(&pool);
 }

@@ -13,11 +13,11 @@ use diesel::{prelude::*, sql_query};
 use testkit::backend::DbConnection;
 
 use crate::{
+    fixture::{Fixture, Work, joined},
+    observer::Failures,
     race::Race,
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::*,
-    stage::{Stage, Work, joined},
-    witness::Failures,
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -56,27 +56,27 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn connection_killed_while_waiting(stage: &Stage) {
-    let (pool, rival) = (stage.pool(), stage.rival());
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.waiting_section(&mut conn, |own| stage.kill(own));
+fn connection_killed_while_waiting(fixture: &Fixture) {
+    let (pool, rival) = (fixture.pool(), fixture.rival());
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.waiting_section(&mut conn, |own| fixture.kill(own));
     drop(conn);
-    stage.free_after(rival);
-    stage.serves(&pool);
+    fixture.free_after(rival);
+    fixture.serves(&pool);
 }
 
-pub fn connection_killed_during_the_work(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |_| {
+pub fn connection_killed_during_the_work(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |_| {
         let killed = Instant::now();
-        stage.kill(own);
+        fixture.kill(own);
         // While the closure continues, unaware of it.
-        stage.free_since(killed);
-        stage.until_gone(own);
+        fixture.free_since(killed);
+        fixture.until_gone(own);
         Result::Ok(())
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// Waits on the server until it is killed.
@@ -85,67 +85,67 @@ fn long_statement(conn: &mut DbConnection) -> Work {
     Result::Ok(())
 }
 
-fn during_a_statement(stage: &Stage, kill: impl FnOnce(u64)) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
+fn during_a_statement(fixture: &Fixture, kill: impl FnOnce(u64)) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
     thread::scope(|scope| {
-        let section = scope.spawn(|| stage.section(&stage.lock(), &mut conn, |conn| long_statement(conn)));
-        stage.until_in_state(own, "User sleep");
+        let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |conn| long_statement(conn)));
+        fixture.until_in_state(own, "User sleep");
         kill(own);
         joined(section);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn connection_killed_during_a_statement(stage: &Stage) {
-    during_a_statement(stage, |own| stage.kill(own));
+fn connection_killed_during_a_statement(fixture: &Fixture) {
+    during_a_statement(fixture, |own| fixture.kill(own));
 }
 
-pub fn query_killed_during_a_statement(stage: &Stage) {
-    during_a_statement(stage, |own| stage.kill_query(own));
+pub fn query_killed_during_a_statement(fixture: &Fixture) {
+    during_a_statement(fixture, |own| fixture.kill_query(own));
 }
 
 /// The server says that it kills; how far it is when the release comes differs from round to round.
-pub fn connection_killed_before_the_release(stage: &Stage) {
+pub fn connection_killed_before_the_release(fixture: &Fixture) {
     for _ in 0..40 {
-        let pool = stage.pool();
-        let (mut conn, own) = stage.checkout(&pool);
-        stage.section(&stage.lock(), &mut conn, |_| {
-            stage.kill(own);
+        let pool = fixture.pool();
+        let (mut conn, own) = fixture.checkout(&pool);
+        fixture.section(&fixture.lock(), &mut conn, |_| {
+            fixture.kill(own);
             Result::Ok(())
         });
-        stage.free_and_serves(conn, &pool);
+        fixture.free_and_serves(conn, &pool);
     }
 }
 
-fn query_killed_while_waiting(stage: &Stage) {
-    let (pool, rival) = (stage.pool(), stage.rival());
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.waiting_section(&mut conn, |own| stage.kill_query(own));
-    stage.free_after(rival);
+fn query_killed_while_waiting(fixture: &Fixture) {
+    let (pool, rival) = (fixture.pool(), fixture.rival());
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.waiting_section(&mut conn, |own| fixture.kill_query(own));
+    fixture.free_after(rival);
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
-fn query_killed_at_the_grant(stage: &Stage) {
+fn query_killed_at_the_grant(fixture: &Fixture) {
     const ROUNDS: u32 = 200;
-    let pool = stage.pool();
-    let (mut conn, mut own) = stage.checkout(&pool);
-    let mut rival = stage.rival();
+    let pool = fixture.pool();
+    let (mut conn, mut own) = fixture.checkout(&pool);
+    let mut rival = fixture.rival();
     let failed = Failures::default();
-    failed.watch(&mut conn, stage);
+    failed.watch(&mut conn, fixture);
     // The kill takes longer to get there.
     let mut race = Race::after(Duration::from_micros(200));
     for _ in 0..ROUNDS {
         let outcome = thread::scope(|scope| {
-            let section = scope.spawn(|| stage.section(&stage.lock(), &mut conn, |_| Result::Ok(())));
-            stage.until_waiting(own);
+            let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(())));
+            fixture.until_waiting(own);
             let kill = scope.spawn(|| {
                 race.start();
-                stage.kill_query(own);
+                fixture.kill_query(own);
             });
             race.start_later();
-            assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
+            assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
             joined(kill);
             joined(section)
         });
@@ -154,56 +154,56 @@ fn query_killed_at_the_grant(stage: &Stage) {
         } else {
             race.was_too_late()
         }
-        stage.free_now();
+        fixture.free_now();
         if outcome == Broken {
             drop(conn);
-            (conn, own) = stage.checkout(&pool);
-            failed.watch(&mut conn, stage);
+            (conn, own) = fixture.checkout(&pool);
+            failed.watch(&mut conn, fixture);
         }
-        assert!(get_lock(&mut rival.conn, &stage.name, Duration::ZERO).expect("GET_LOCK"));
+        assert!(get_lock(&mut rival.conn, &fixture.name, Duration::ZERO).expect("GET_LOCK"));
     }
-    stage.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
+    fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
     drop(rival);
-    stage.until_free();
-    stage.free_and_serves(conn, &pool);
+    fixture.until_free();
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// It rains kills from the end of the work to the end of the section, until enough have interrupted.
-fn query_killed_at_the_release(stage: &Stage) {
+fn query_killed_at_the_release(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
-    let pool = stage.pool();
-    let (mut conn, mut own) = stage.checkout(&pool);
+    let pool = fixture.pool();
+    let (mut conn, mut own) = fixture.checkout(&pool);
     let interrupted = Failures::default();
-    interrupted.watch(&mut conn, stage);
-    let (begin, can_be) = (Instant::now(), stage.short_statements_are_interrupted());
-    while interrupted.all() < ENOUGH && stage.tries(begin, interrupted.all() > 0 || !can_be) {
+    interrupted.watch(&mut conn, fixture);
+    let (begin, can_be) = (Instant::now(), fixture.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && fixture.tries(begin, interrupted.all() > 0 || !can_be) {
         let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
         let outcome = thread::scope(|scope| {
             scope.spawn(|| {
                 start.wait();
                 while !dry.load(Ordering::Relaxed) {
-                    let _ = stage.try_kill_query(own);
+                    let _ = fixture.try_kill_query(own);
                 }
             });
-            let outcome = stage.section(&stage.lock(), &mut conn, |_| {
+            let outcome = fixture.section(&fixture.lock(), &mut conn, |_| {
                 start.wait();
                 Result::Ok(())
             });
             dry.store(true, Ordering::Relaxed);
             outcome
         });
-        stage.free_now();
+        fixture.free_now();
         if outcome != Ok {
             drop(conn);
-            (conn, own) = stage.checkout(&pool);
-            interrupted.watch(&mut conn, stage);
+            (conn, own) = fixture.checkout(&pool);
+            interrupted.watch(&mut conn, fixture);
         }
     }
-    stage.check(interrupted.all() > 0 || !can_be, "no release was interrupted");
-    stage.note(format!(
+    fixture.check(interrupted.all() > 0 || !can_be, "no release was interrupted");
+    fixture.note(format!(
         "{} releases failed, {} of them with the lock still held",
         interrupted.all(),
         interrupted.held()
     ));
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }

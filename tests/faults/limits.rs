@@ -10,11 +10,11 @@ use test_server::Product;
 use testkit::clusters::{resume, stop};
 
 use crate::{
+    fixture::{Fixture, joined},
+    observer::Failures,
     race::Race,
     scenario::{AT_ONCE, Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::{get_lock, release_lock},
-    stage::{Stage, joined},
-    witness::Failures,
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -45,52 +45,52 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn wait_timeout_passes(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |conn| {
+fn wait_timeout_passes(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         // Only now: a busy machine may be late with the acquire.
         conn.batch_execute("SET SESSION wait_timeout = 1")?;
-        stage.until_gone(own);
+        fixture.until_gone(own);
         Result::Ok(())
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// The limit is for every statement of the session, and only the wait may be longer, also on a busy machine.
-fn statement_time_limit(stage: &Stage) {
-    let (pool, rival) = (stage.pool(), stage.rival());
-    let (mut conn, _) = stage.checkout(&pool);
-    let limit = if stage.is_mysql() { "SET max_execution_time = 5000" } else { "SET max_statement_time = 5" };
+fn statement_time_limit(fixture: &Fixture) {
+    let (pool, rival) = (fixture.pool(), fixture.rival());
+    let (mut conn, _) = fixture.checkout(&pool);
+    let limit = if fixture.is_mysql() { "SET max_execution_time = 5000" } else { "SET max_statement_time = 5" };
     conn.batch_execute(limit).expect("SET");
-    let lock = stage.lock().timeout(Duration::from_secs(15));
-    stage.section(&lock, &mut conn, |_| panic!("the lock was not to be had"));
-    stage.free_after(rival);
+    let lock = fixture.lock().timeout(Duration::from_secs(15));
+    fixture.section(&lock, &mut conn, |_| panic!("the lock was not to be had"));
+    fixture.free_after(rival);
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
 /// The holder releases the lock as the waiter gives up, ever closer to the same instant.
-fn time_limit_at_the_grant(stage: &Stage) {
+fn time_limit_at_the_grant(fixture: &Fixture) {
     const TIMEOUT: Duration = Duration::from_micros(20_500);
 
-    let pool = stage.pool();
-    let mut conn = stage.checkout(&pool).0;
-    let mut rival = stage.rival();
+    let pool = fixture.pool();
+    let mut conn = fixture.checkout(&pool).0;
+    let mut rival = fixture.rival();
     let failed = Failures::default();
-    failed.watch(&mut conn, stage);
-    let lock = stage.lock().timeout(TIMEOUT);
+    failed.watch(&mut conn, fixture);
+    let lock = fixture.lock().timeout(TIMEOUT);
     let mut race = Race::after(TIMEOUT);
     // MariaDB's own timeout is exact, and a response, not an error.
-    let (begin, can_be) = (Instant::now(), stage.is_mysql());
-    while stage.tries(begin, stage.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_be)) {
+    let (begin, can_be) = (Instant::now(), fixture.is_mysql());
+    while fixture.tries(begin, fixture.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_be)) {
         let outcome = thread::scope(|scope| {
             let section = scope.spawn(|| {
                 race.start();
-                stage.section(&lock, &mut conn, |_| Result::Ok(()))
+                fixture.section(&lock, &mut conn, |_| Result::Ok(()))
             });
             race.start_later();
-            assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
+            assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
             joined(section)
         });
         if outcome == Ok {
@@ -98,48 +98,48 @@ fn time_limit_at_the_grant(stage: &Stage) {
         } else {
             race.was_too_late()
         }
-        stage.free_now();
+        fixture.free_now();
         if outcome == Broken {
             drop(conn);
-            conn = stage.checkout(&pool).0;
-            failed.watch(&mut conn, stage);
+            conn = fixture.checkout(&pool).0;
+            failed.watch(&mut conn, fixture);
         }
-        assert!(get_lock(&mut rival.conn, &stage.name, Duration::ZERO).expect("GET_LOCK"));
+        assert!(get_lock(&mut rival.conn, &fixture.name, Duration::ZERO).expect("GET_LOCK"));
     }
     drop(rival);
-    stage.until_free();
-    stage.check(failed.all() > 0 || !can_be, "no time limit has interrupted");
-    stage.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
-    stage.free_and_serves(conn, &pool);
+    fixture.until_free();
+    fixture.check(failed.all() > 0 || !can_be, "no time limit has interrupted");
+    fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// While the server is stopped, the holder releases the lock, and the waiter's time passes.
-fn time_limit_and_grant(stage: &Stage) {
+fn time_limit_and_grant(fixture: &Fixture) {
     const ROUNDS: u32 = 20;
     const TIMEOUT: Duration = Duration::from_micros(40_500);
 
-    let pool = stage.pool();
-    let (mut conn, mut own) = stage.checkout(&pool);
-    let mut rival = stage.rival();
+    let pool = fixture.pool();
+    let (mut conn, mut own) = fixture.checkout(&pool);
+    let mut rival = fixture.rival();
     let failed = Failures::default();
-    failed.watch(&mut conn, stage);
+    failed.watch(&mut conn, fixture);
     let (mut timeout, mut rounds) = (TIMEOUT, 0);
     while rounds < ROUNDS {
-        let lock = stage.lock().timeout(timeout);
+        let lock = fixture.lock().timeout(timeout);
         let outcome = thread::scope(|scope| {
             let start = Instant::now();
-            let section = scope.spawn(|| stage.section(&lock, &mut conn, |_| Result::Ok(())));
-            while !stage.is_waiting(own) {
+            let section = scope.spawn(|| fixture.section(&lock, &mut conn, |_| Result::Ok(())));
+            while !fixture.is_waiting(own) {
                 if section.is_finished() {
                     // The wait was over before anybody could see it.
                     joined(section);
                     return None;
                 }
             }
-            stop(&stage.server);
-            let release = scope.spawn(|| release_lock(&mut rival.conn, &stage.name));
+            stop(&fixture.server);
+            let release = scope.spawn(|| release_lock(&mut rival.conn, &fixture.name));
             thread::sleep((timeout + Duration::from_millis(5)).saturating_sub(start.elapsed()));
-            resume(&stage.server);
+            resume(&fixture.server);
             assert!(joined(release).expect("RELEASE_LOCK"));
             Some(joined(section))
         });
@@ -149,16 +149,16 @@ fn time_limit_and_grant(stage: &Stage) {
             continue;
         };
         rounds += 1;
-        stage.free_now();
+        fixture.free_now();
         if outcome == Broken {
             drop(conn);
-            (conn, own) = stage.checkout(&pool);
-            failed.watch(&mut conn, stage);
+            (conn, own) = fixture.checkout(&pool);
+            failed.watch(&mut conn, fixture);
         }
-        assert!(get_lock(&mut rival.conn, &stage.name, Duration::ZERO).expect("GET_LOCK"));
+        assert!(get_lock(&mut rival.conn, &fixture.name, Duration::ZERO).expect("GET_LOCK"));
     }
     drop(rival);
-    stage.until_free();
-    stage.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
-    stage.free_and_serves(conn, &pool);
+    fixture.until_free();
+    fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
+    fixture.free_and_serves(conn, &pool);
 }

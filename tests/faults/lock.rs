@@ -1,4 +1,4 @@
-//! What a stage's lock is: a named lock, or one that is made of several.
+//! What a fixture's lock is: a named lock, or one that is made of several.
 
 use std::iter;
 

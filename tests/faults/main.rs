@@ -9,6 +9,7 @@ mod async_room;
 mod client;
 mod connection;
 mod deadlock;
+mod fixture;
 mod guards;
 mod hand_off;
 mod killed;
@@ -16,6 +17,7 @@ mod limits;
 mod lock;
 mod network;
 mod nonblocking;
+mod observer;
 mod panics;
 mod perform;
 mod permits;
@@ -26,9 +28,7 @@ mod scenario;
 mod server;
 mod servers;
 mod sql;
-mod stage;
 mod started;
-mod witness;
 
 use std::sync::Arc;
 

@@ -10,9 +10,9 @@ use diesel::{prelude::*, sql_query};
 use testkit::proxy::Proxy;
 
 use crate::{
+    fixture::{Connections, Fixture, joined},
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::{id, release_lock, wait_until},
-    stage::{Connections, Stage, joined},
 };
 
 /// The server ends a session of which it has heard nothing for its `wait_timeout`.
@@ -51,49 +51,49 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-pub fn network(stage: &Stage) -> (Proxy, Connections) {
-    let network = Proxy::to(&stage.server);
-    let pool = stage.pool_at(network.url());
+pub fn network(fixture: &Fixture) -> (Proxy, Connections) {
+    let network = Proxy::to(&fixture.server);
+    let pool = fixture.pool_at(network.url());
     (network, pool)
 }
 
 /// A section whose release does not get through, until `meanwhile` has done something about it.
-fn partition_while_holding(stage: &Stage, meanwhile: impl FnOnce(&Proxy)) {
-    let (network, pool) = network(stage);
-    let (mut conn, own) = stage.checkout(&pool);
+fn partition_while_holding(fixture: &Fixture, meanwhile: impl FnOnce(&Proxy)) {
+    let (network, pool) = network(fixture);
+    let (mut conn, own) = fixture.checkout(&pool);
     thread::scope(|scope| {
         let section = scope.spawn(|| {
-            stage.section(&stage.lock(), &mut conn, |_| {
+            fixture.section(&fixture.lock(), &mut conn, |_| {
                 network.partition();
                 Result::Ok(())
             })
         });
         network.until_withheld();
-        stage.check(!section.is_finished(), "the section ended without a response from the server");
-        stage.check(stage.holder() == Some(own), "the session holds the lock no more");
+        fixture.check(!section.is_finished(), "the section ended without a response from the server");
+        fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
         meanwhile(&network);
         joined(section);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-pub fn partition_while_holding_then_resumed(stage: &Stage) {
-    partition_while_holding(stage, Proxy::resume);
+pub fn partition_while_holding_then_resumed(fixture: &Fixture) {
+    partition_while_holding(fixture, Proxy::resume);
 }
 
-pub fn partition_while_holding_then_closed(stage: &Stage) {
-    partition_while_holding(stage, |network| {
+pub fn partition_while_holding_then_closed(fixture: &Fixture) {
+    partition_while_holding(fixture, |network| {
         let closed = Instant::now();
         network.close();
-        stage.free_since(closed);
+        fixture.free_since(closed);
     });
 }
 
-pub fn partition_to_the_server_for_ever(stage: &Stage) {
-    let (network, pool) = network(stage);
-    let (mut conn, own) = stage.checkout(&pool);
+pub fn partition_to_the_server_for_ever(fixture: &Fixture) {
+    let (network, pool) = network(fixture);
+    let (mut conn, own) = fixture.checkout(&pool);
     let mut heard = Instant::now();
-    stage.section(&stage.lock(), &mut conn, |conn| {
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         // Only now: a busy machine may be late with the acquire.
         heard = Instant::now();
         sql_query("SET SESSION wait_timeout = 1").execute(conn)?;
@@ -101,64 +101,64 @@ pub fn partition_to_the_server_for_ever(stage: &Stage) {
         Result::Ok(())
     });
     let silent = Instant::now();
-    let is_held = stage.holder() == Some(own);
-    stage.check(is_held || heard.elapsed() >= WAIT_TIMEOUT, "the server has noticed the silence too early");
-    stage.free_since(silent);
+    let is_held = fixture.holder() == Some(own);
+    fixture.check(is_held || heard.elapsed() >= WAIT_TIMEOUT, "the server has noticed the silence too early");
+    fixture.free_since(silent);
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
-fn partition_while_waiting_then_resumed(stage: &Stage) {
-    let (network, pool) = network(stage);
-    let (mut conn, own) = stage.checkout(&pool);
-    let mut rival = stage.rival();
+fn partition_while_waiting_then_resumed(fixture: &Fixture) {
+    let (network, pool) = network(fixture);
+    let (mut conn, own) = fixture.checkout(&pool);
+    let mut rival = fixture.rival();
     thread::scope(|scope| {
-        let section = scope.spawn(|| stage.section(&stage.lock(), &mut conn, |_| Result::Ok(())));
-        stage.until_waiting(own);
+        let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(())));
+        fixture.until_waiting(own);
         network.partition();
-        assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
-        wait_until("the grant", || stage.holder() == Some(own));
-        stage.check(!section.is_finished(), "the section ended without a response from the server");
+        assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
+        wait_until("the grant", || fixture.holder() == Some(own));
+        fixture.check(!section.is_finished(), "the section ended without a response from the server");
         network.resume();
         joined(section);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn partition_at_the_grant_then_closed(stage: &Stage) {
-    let (network, pool) = network(stage);
-    let mut rival = stage.rival();
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.waiting_section(&mut conn, |own| {
+fn partition_at_the_grant_then_closed(fixture: &Fixture) {
+    let (network, pool) = network(fixture);
+    let mut rival = fixture.rival();
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.waiting_section(&mut conn, |own| {
         network.partition();
-        assert!(release_lock(&mut rival.conn, &stage.name).expect("RELEASE_LOCK"));
-        wait_until("the grant", || stage.holder() == Some(own));
+        assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
+        wait_until("the grant", || fixture.holder() == Some(own));
         let closed = Instant::now();
         network.close();
-        stage.free_since(closed);
+        fixture.free_since(closed);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-pub fn reset_while_holding(stage: &Stage) {
-    let (network, pool) = network(stage);
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |conn| {
+pub fn reset_while_holding(fixture: &Fixture) {
+    let (network, pool) = network(fixture);
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         id(conn);
         let reset = Instant::now();
         network.reset();
-        stage.free_since(reset);
+        fixture.free_since(reset);
         Result::Ok(())
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn reset_while_waiting(stage: &Stage) {
-    let (network, pool) = network(stage);
-    let rival = stage.rival();
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.waiting_section(&mut conn, |_| network.reset());
+fn reset_while_waiting(fixture: &Fixture) {
+    let (network, pool) = network(fixture);
+    let rival = fixture.rival();
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.waiting_section(&mut conn, |_| network.reset());
     drop(conn);
-    stage.free_after(rival);
-    stage.serves(&pool);
+    fixture.free_after(rival);
+    fixture.serves(&pool);
 }

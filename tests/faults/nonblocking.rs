@@ -16,9 +16,9 @@ use testkit::{
 
 use crate::{
     async_room::{Conn, Room},
+    fixture::{Fixture, Work, joined},
     scenario::{Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
     server, servers,
-    stage::{Stage, Work, joined},
 };
 
 /// For so long a server is stopped.
@@ -89,67 +89,67 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn server_killed(stage: &Stage) {
+fn server_killed(fixture: &Fixture) {
     let next = servers::spare();
-    let network = Proxy::to(&stage.server);
-    let room = Room::at(stage, network.url());
+    let network = Proxy::to(&fixture.server);
+    let room = Room::at(fixture, network.url());
     let (mut conn, _) = room.checkout();
     room.section(&mut conn, || {
         network.lead_to(&next);
-        server::kill(&stage.server);
+        server::kill(&fixture.server);
     });
-    stage.move_to(&next);
+    fixture.move_to(&next);
     room.free_and_serves(conn);
     drop(room);
     servers::give_back(next);
 }
 
-fn server_stopped(stage: &Stage) {
-    let room = Room::on(stage);
+fn server_stopped(fixture: &Fixture) {
+    let room = Room::on(fixture);
     let (mut conn, _) = room.checkout();
     let start = Instant::now();
     thread::scope(|scope| {
         room.section(&mut conn, || {
-            stop(&stage.server);
+            stop(&fixture.server);
             scope.spawn(|| {
                 thread::sleep(A_SECOND);
-                resume(&stage.server);
+                resume(&fixture.server);
             });
         });
-        stage.check(start.elapsed() >= A_SECOND, "the section ended while the server was stopped");
+        fixture.check(start.elapsed() >= A_SECOND, "the section ended while the server was stopped");
     });
     room.free_and_serves(conn);
 }
 
 /// A section in line for the lock, until `meanwhile` has done something to it.
-fn while_waiting(stage: &Stage, meanwhile: impl FnOnce(u64)) {
-    let (room, rival) = (Room::on(stage), stage.rival());
+fn while_waiting(fixture: &Fixture, meanwhile: impl FnOnce(u64)) {
+    let (room, rival) = (Room::on(fixture), fixture.rival());
     let (mut conn, own) = room.checkout();
     thread::scope(|scope| {
         let section = scope.spawn(|| room.section(&mut conn, || panic!("the lock was not to be had")));
-        stage.until_waiting(own);
+        fixture.until_waiting(own);
         meanwhile(own);
         joined(section);
     });
-    stage.free_after(rival);
+    fixture.free_after(rival);
     room.serves_after(conn);
 }
 
-fn connection_killed_while_waiting(stage: &Stage) {
-    while_waiting(stage, |own| stage.kill(own));
+fn connection_killed_while_waiting(fixture: &Fixture) {
+    while_waiting(fixture, |own| fixture.kill(own));
 }
 
-fn query_killed_while_waiting(stage: &Stage) {
-    while_waiting(stage, |own| stage.kill_query(own));
+fn query_killed_while_waiting(fixture: &Fixture) {
+    while_waiting(fixture, |own| fixture.kill_query(own));
 }
 
-pub fn connection_killed(stage: &Stage) {
-    let room = Room::on(stage);
+pub fn connection_killed(fixture: &Fixture) {
+    let room = Room::on(fixture);
     let (mut conn, own) = room.checkout();
     room.section(&mut conn, || {
         let killed = Instant::now();
-        stage.kill(own);
-        stage.free_since(killed);
+        fixture.kill(own);
+        fixture.free_since(killed);
     });
     room.free_and_serves(conn);
 }
@@ -160,33 +160,33 @@ async fn statement(conn: &mut Conn, seconds: u64) -> Work {
     Result::Ok(())
 }
 
-fn during_a_statement(stage: &Stage, kill: impl FnOnce(u64)) {
-    let room = Room::on(stage);
+fn during_a_statement(fixture: &Fixture, kill: impl FnOnce(u64)) {
+    let room = Room::on(fixture);
     let (mut conn, own) = room.checkout();
     thread::scope(|scope| {
         let section = scope.spawn(|| {
-            let lock = NamedLock::from(stage.lock());
+            let lock = NamedLock::from(fixture.lock());
             let section = lock.section(&mut conn, async |conn| statement(conn, 600).await);
             room.saw(room.block_on(section));
         });
-        stage.until_in_state(own, "User sleep");
+        fixture.until_in_state(own, "User sleep");
         kill(own);
         joined(section);
     });
     room.free_and_serves(conn);
 }
 
-fn connection_killed_during_a_statement(stage: &Stage) {
-    during_a_statement(stage, |own| stage.kill(own));
+fn connection_killed_during_a_statement(fixture: &Fixture) {
+    during_a_statement(fixture, |own| fixture.kill(own));
 }
 
-fn query_killed_during_a_statement(stage: &Stage) {
-    during_a_statement(stage, |own| stage.kill_query(own));
+fn query_killed_during_a_statement(fixture: &Fixture) {
+    during_a_statement(fixture, |own| fixture.kill_query(own));
 }
 
-fn release_killed(stage: &Stage, times: u32) -> u32 {
-    let interrupting = InterruptingProxy::to(stage.server.tcp_url());
-    let room = Room::at(stage, interrupting.url());
+fn release_killed(fixture: &Fixture, times: u32) -> u32 {
+    let interrupting = InterruptingProxy::to(fixture.server.tcp_url());
+    let room = Room::at(fixture, interrupting.url());
     let (mut conn, _) = room.checkout();
     room.section(&mut conn, || interrupting.interrupt(times, "RELEASE_LOCK("));
     let interrupted = interrupting.interrupted();
@@ -195,30 +195,30 @@ fn release_killed(stage: &Stage, times: u32) -> u32 {
     interrupted
 }
 
-fn release_killed_several_times(stage: &Stage) {
+fn release_killed_several_times(fixture: &Fixture) {
     const TIMES: u32 = 15;
-    stage.check(release_killed(stage, TIMES) == TIMES, "fewer releases were interrupted");
+    fixture.check(release_killed(fixture, TIMES) == TIMES, "fewer releases were interrupted");
 }
 
-fn release_killed_beyond_the_bound(stage: &Stage) {
-    let interrupted = release_killed(stage, u32::MAX);
-    stage.note(format!("{interrupted} releases were interrupted"));
+fn release_killed_beyond_the_bound(fixture: &Fixture) {
+    let interrupted = release_killed(fixture, u32::MAX);
+    fixture.note(format!("{interrupted} releases were interrupted"));
 }
 
-fn through_a_network(stage: &Stage) -> (Proxy, Room<'_>) {
-    let network = Proxy::to(&stage.server);
-    let room = Room::at(stage, network.url());
+fn through_a_network(fixture: &Fixture) -> (Proxy, Room<'_>) {
+    let network = Proxy::to(&fixture.server);
+    let room = Room::at(fixture, network.url());
     (network, room)
 }
 
-fn network_partition_then_resumed(stage: &Stage) {
-    let (network, room) = through_a_network(stage);
+fn network_partition_then_resumed(fixture: &Fixture) {
+    let (network, room) = through_a_network(fixture);
     let (mut conn, own) = room.checkout();
     thread::scope(|scope| {
         let section = scope.spawn(|| room.section(&mut conn, || network.partition()));
         network.until_withheld();
-        stage.check(!section.is_finished(), "the section ended without a response from the server");
-        stage.check(stage.holder() == Some(own), "the session holds the lock no more");
+        fixture.check(!section.is_finished(), "the section ended without a response from the server");
+        fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
         network.resume();
         joined(section);
     });
@@ -226,9 +226,9 @@ fn network_partition_then_resumed(stage: &Stage) {
 }
 
 /// With tokio's clock stopped, time jumps at once to the next moment that a task waits for.
-fn network_partition_for_ever(stage: &Stage) {
-    let network = Proxy::to(&stage.server);
-    let room = Room::with_a_clock_to_stop(stage, network.url());
+fn network_partition_for_ever(fixture: &Fixture) {
+    let network = Proxy::to(&fixture.server);
+    let room = Room::with_a_clock_to_stop(fixture, network.url());
     let (mut conn, own) = room.checkout();
     let mut began = None;
     room.section(&mut conn, || {
@@ -240,78 +240,78 @@ fn network_partition_for_ever(stage: &Stage) {
     let took = room.block_on(async { began.expect("the closure has run").elapsed() });
     room.block_on(async { tokio::time::resume() });
     let limit = Duration::from_secs(10)..Duration::from_secs(12);
-    stage.check(limit.contains(&took), &format!("given up after {took:.1?}"));
-    stage.check(stage.holder() == Some(own), "the session holds the lock no more");
+    fixture.check(limit.contains(&took), &format!("given up after {took:.1?}"));
+    fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
     let closed = Instant::now();
     network.close();
-    stage.free_since(closed);
+    fixture.free_since(closed);
     room.serves_after(conn);
 }
 
-fn network_reset(stage: &Stage) {
-    let (network, room) = through_a_network(stage);
+fn network_reset(fixture: &Fixture) {
+    let (network, room) = through_a_network(fixture);
     let (mut conn, _) = room.checkout();
     room.section(&mut conn, || {
         let reset = Instant::now();
         network.reset();
-        stage.free_since(reset);
+        fixture.free_since(reset);
     });
     room.free_and_serves(conn);
 }
 
-fn network_partition_and_dropped(stage: &Stage) {
-    let (network, room) = through_a_network(stage);
+fn network_partition_and_dropped(fixture: &Fixture) {
+    let (network, room) = through_a_network(fixture);
     let (mut conn, own) = room.checkout();
     let silent = || {
-        stage.holder() == Some(own) && {
+        fixture.holder() == Some(own) && {
             network.partition();
             true
         }
     };
     room.drop_when("the silence", silent, room.pending(&mut conn));
     network.until_withheld();
-    stage.check(stage.holder() == Some(own), "the server has heard of it");
+    fixture.check(fixture.holder() == Some(own), "the server has heard of it");
     let resumed = Instant::now();
     network.resume();
-    stage.free_since(resumed);
+    fixture.free_since(resumed);
     room.serves_after(conn);
 }
 
-pub fn dropped_while_waiting(stage: &Stage) {
-    let (room, rival) = (Room::on(stage), stage.rival());
+pub fn dropped_while_waiting(fixture: &Fixture) {
+    let (room, rival) = (Room::on(fixture), fixture.rival());
     let (mut conn, own) = room.checkout();
-    room.drop_when("the wait", || stage.is_waiting(own), room.pending(&mut conn));
-    stage.free_after(rival);
+    room.drop_when("the wait", || fixture.is_waiting(own), room.pending(&mut conn));
+    fixture.free_after(rival);
     room.serves_after(conn);
-    stage.until_gone(own);
+    fixture.until_gone(own);
 }
 
-pub fn dropped_in_the_closure(stage: &Stage) {
-    let room = Room::on(stage);
+pub fn dropped_in_the_closure(fixture: &Fixture) {
+    let room = Room::on(fixture);
     let (mut conn, own) = room.checkout();
-    room.drop_when("the closure", || stage.holder() == Some(own), room.pending(&mut conn));
-    stage.free_now();
+    room.drop_when("the closure", || fixture.holder() == Some(own), room.pending(&mut conn));
+    fixture.free_now();
     room.serves_after(conn);
 }
 
-fn dropped_during_a_statement(stage: &Stage) {
-    let room = Room::on(stage);
+fn dropped_during_a_statement(fixture: &Fixture) {
+    let room = Room::on(fixture);
     let (mut conn, own) = room.checkout();
-    let lock = NamedLock::from(stage.lock());
+    let lock = NamedLock::from(fixture.lock());
     let section = lock.section(&mut conn, async |conn| statement(conn, STATEMENT.as_secs()).await);
-    room.drop_when("the statement", || stage.is_in_state(own, "User sleep"), section);
-    stage.free_now();
+    room.drop_when("the statement", || fixture.is_in_state(own, "User sleep"), section);
+    fixture.free_now();
     room.serves_after(conn);
 }
 
-fn dropped_in_turn_during_a_statement(stage: &Stage) {
-    let room = Room::on(stage);
+fn dropped_in_turn_during_a_statement(fixture: &Fixture) {
+    let room = Room::on(fixture);
     let (conn, own) = room.checkout();
     room.block_on(async { drop(conn) });
     let locks = room.locks();
-    let lock = NamedLock::from(stage.lock());
+    let lock = NamedLock::from(fixture.lock());
     let section = locks.section(&lock, async |conn| statement(conn, 600).await);
-    room.drop_when("the statement", || stage.is_in_state(own, "User sleep"), section);
-    stage.free_now();
+    room.drop_when("the statement", || fixture.is_in_state(own, "User sleep"), section);
+    fixture.free_now();
     room.serves();
 }

@@ -15,10 +15,10 @@ use diesel::{
 };
 
 use crate::{
+    fixture::{Fixture, Work},
     perform::ON_PURPOSE,
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::number,
-    stage::{Stage, Work},
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -42,38 +42,38 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn panic_in_the_work(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |_| panic_any(ON_PURPOSE));
-    stage.free_and_serves(conn, &pool);
+fn panic_in_the_work(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |_| panic_any(ON_PURPOSE));
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn panic_in_a_nested_section(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
-    let inner = diesel_named_lock::NamedLock::new(format!("{}_inner", stage.name)).expect("a valid name");
-    let again = stage.lock().reentrant();
-    stage.section(&stage.lock(), &mut conn, |conn| {
+fn panic_in_a_nested_section(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
+    let inner = diesel_named_lock::NamedLock::new(format!("{}_inner", fixture.name)).expect("a valid name");
+    let again = fixture.lock().reentrant();
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         again.run(conn, |conn| inner.run(conn, |_| -> Work { panic_any(ON_PURPOSE) }))
     });
     let query = format!("SELECT IS_FREE_LOCK('{}') AS number", inner.names()[0]);
-    stage.check(number(&mut *stage.control(), &query) == Some(1), "the inner lock is held");
-    stage.free_and_serves(conn, &pool);
+    fixture.check(number(&mut *fixture.control(), &query) == Some(1), "the inner lock is held");
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn panic_in_a_transaction(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
-    let table = stage.table();
-    stage.section(&stage.lock(), &mut conn, |conn| {
+fn panic_in_a_transaction(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
+    let table = fixture.table();
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
         conn.transaction(|conn| {
             sql_query(format!("UPDATE {table} SET a = 7")).execute(conn)?;
             panic_any(ON_PURPOSE)
         })
     });
-    stage.check(stage.value_in(&table) == Some(0), "what the transaction wrote was not rolled back");
-    stage.free_and_serves(conn, &pool);
+    fixture.check(fixture.value_in(&table) == Some(0), "what the transaction wrote was not rolled back");
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// Where a hook is called.
@@ -107,28 +107,28 @@ impl Instrumentation for Bomb {
     }
 }
 
-fn with_bombs(stage: &Stage, countdown: i32, persistent: bool) {
+fn with_bombs(fixture: &Fixture, countdown: i32, persistent: bool) {
     for point in [Point::Start, Point::Finish] {
-        let pool = stage.pool();
-        let (mut conn, _) = stage.checkout(&pool);
+        let pool = fixture.pool();
+        let (mut conn, _) = fixture.checkout(&pool);
         conn.set_instrumentation(Bomb { point, countdown: Arc::new(countdown.into()), persistent });
-        stage.section(&stage.lock(), &mut conn, |_| Result::Ok(()));
-        stage.free_and_serves(conn, &pool);
+        fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(()));
+        fixture.free_and_serves(conn, &pool);
     }
 }
 
-fn hook_panics_at_the_acquire(stage: &Stage) {
-    with_bombs(stage, 1, false);
+fn hook_panics_at_the_acquire(fixture: &Fixture) {
+    with_bombs(fixture, 1, false);
 }
 
-fn hook_panics_at_the_release(stage: &Stage) {
-    with_bombs(stage, 2, false);
+fn hook_panics_at_the_release(fixture: &Fixture) {
+    with_bombs(fixture, 2, false);
 }
 
-fn hook_panics_at_every_statement(stage: &Stage) {
-    with_bombs(stage, 1, true);
+fn hook_panics_at_every_statement(fixture: &Fixture) {
+    with_bombs(fixture, 1, true);
 }
 
-fn hook_panics_from_the_release_on(stage: &Stage) {
-    with_bombs(stage, 2, true);
+fn hook_panics_from_the_release_on(fixture: &Fixture) {
+    with_bombs(fixture, 2, true);
 }

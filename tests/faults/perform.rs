@@ -9,10 +9,10 @@ use std::{
 };
 
 use crate::{
+    fixture::{Fixture, catch},
     report::Row,
     scenario::{Fate, Observed, Scenario},
     servers,
-    stage::{Stage, catch},
 };
 
 /// What panics on purpose panics with this.
@@ -34,10 +34,10 @@ pub fn silence_panics_on_purpose() {
 ///
 /// Everything in which the scenario was not as expected.
 pub fn perform(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), String> {
-    let stage = Stage::on(servers::for_fate(scenario.expected.server), scenario.kind);
-    let server = format!("{} {}", stage.server.product(), stage.server.version());
+    let fixture = Fixture::on(servers::for_fate(scenario.expected.server), scenario.kind);
+    let server = format!("{} {}", fixture.server.product(), fixture.server.version());
     let start = Instant::now();
-    let ended = within(LIMIT, scenario, stage);
+    let ended = within(LIMIT, scenario, fixture);
     let took = start.elapsed();
     let (observed, differences) = match ended {
         Ok(observed) => {
@@ -57,11 +57,11 @@ pub fn perform(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), Stri
 }
 
 /// On a thread of its own: what hangs is left behind.
-fn within(limit: Duration, scenario: &Scenario, stage: Stage) -> Result<Observed, String> {
+fn within(limit: Duration, scenario: &Scenario, fixture: Fixture) -> Result<Observed, String> {
     let (done, end) = mpsc::channel();
     let (run, fate) = (scenario.run, scenario.expected.server);
     let play = move || {
-        let ended = catch(|| play(run, fate, stage));
+        let ended = catch(|| play(run, fate, fixture));
         let _ = done.send(ended);
     };
     thread::Builder::new().name(scenario.name.into()).spawn(play).map_err(|error| error.to_string())?;
@@ -71,15 +71,15 @@ fn within(limit: Duration, scenario: &Scenario, stage: Stage) -> Result<Observed
     }
 }
 
-fn play(run: fn(&Stage), fate: Fate, stage: Stage) -> Observed {
-    run(&stage);
+fn play(run: fn(&Fixture), fate: Fate, fixture: Fixture) -> Observed {
+    run(&fixture);
     // The sessions of a killed server are dead, all of them.
     let dead = fate == Fate::Killed;
-    stage.check(stage.bystander_is_unharmed() != dead, "the bystander's session was harmed");
+    fixture.check(fixture.bystander_is_unharmed() != dead, "the bystander's session was harmed");
     if fate == Fate::Stopped {
-        servers::give_back(Arc::clone(&stage.server));
+        servers::give_back(Arc::clone(&fixture.server));
     }
-    stage.observed()
+    fixture.observed()
 }
 
 fn message(panic: &(dyn Any + Send)) -> String {

@@ -8,14 +8,15 @@ use std::{
 use diesel::{prelude::*, sql_query};
 
 use crate::{
-    client, killed,
+    client,
+    fixture::{Checkout, Connections, Fixture, Rival, joined},
+    killed,
     lock::Kind::*,
     network::{self, WAIT_TIMEOUT_OF_ONE_SECOND},
     nonblocking,
     scenario::{Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
     server,
     sql::{PATIENCE, id, wait_until},
-    stage::{Checkout, Connections, Rival, Stage, joined},
 };
 
 /// A server looks once a second whether the client of a session is still there that waits in its queue.
@@ -224,13 +225,13 @@ struct Behind<'scope> {
 }
 
 impl<'scope> Behind<'scope> {
-    fn start<'env>(scope: &'scope Scope<'scope, 'env>, stage: &'env Stage) -> Self {
-        let mut conn = stage.connect();
+    fn start<'env>(scope: &'scope Scope<'scope, 'env>, fixture: &'env Fixture) -> Self {
+        let mut conn = fixture.connect();
         let id = id(&mut conn);
-        let lock = stage.kind.lock_behind(&stage.name).timeout(PATIENCE);
+        let lock = fixture.kind.lock_behind(&fixture.name).timeout(PATIENCE);
         let thread = scope.spawn(move || {
             let mut began = None;
-            stage.section(&lock, &mut conn, |_| {
+            fixture.section(&lock, &mut conn, |_| {
                 began = Some(Instant::now());
                 Result::Ok(())
             });
@@ -240,152 +241,152 @@ impl<'scope> Behind<'scope> {
     }
 
     /// Notes how long after `since` it had its turn.
-    fn has_its_turn(self, stage: &Stage, since: Instant) {
+    fn has_its_turn(self, fixture: &Fixture, since: Instant) {
         let began = joined(self.thread);
-        stage.check(began.is_some(), "the one behind was not served");
-        began.into_iter().for_each(|began| stage.note_free(began - since));
+        fixture.check(began.is_some(), "the one behind was not served");
+        began.into_iter().for_each(|began| fixture.note_free(began - since));
     }
 }
 
 /// Until it waits for the holder: first in line for a permit, or for the turnstile.
-fn until_in_line(stage: &Stage, behind: &Behind<'_>) {
-    match stage.kind {
-        Permit => stage.until_waiting(behind.id),
-        _ => stage.until_in_state(behind.id, "User lock"),
+fn until_in_line(fixture: &Fixture, behind: &Behind<'_>) {
+    match fixture.kind {
+        Permit => fixture.until_waiting(behind.id),
+        _ => fixture.until_in_state(behind.id, "User lock"),
     }
 }
 
-fn holder_killed(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
+fn holder_killed(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
     thread::scope(|scope| {
         let mut next = None;
-        stage.section(&stage.lock(), &mut conn, |_| {
-            let behind = Behind::start(scope, stage);
-            until_in_line(stage, &behind);
+        fixture.section(&fixture.lock(), &mut conn, |_| {
+            let behind = Behind::start(scope, fixture);
+            until_in_line(fixture, &behind);
             next = Some((behind, Instant::now()));
-            stage.kill(own);
+            fixture.kill(own);
             Result::Ok(())
         });
         let (behind, killed) = next.expect("the closure has run");
-        behind.has_its_turn(stage, killed);
+        behind.has_its_turn(fixture, killed);
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn holders_client_killed(stage: &Stage) {
+fn holders_client_killed(fixture: &Fixture) {
     for _ in 0..5 {
-        let (mut client, _) = client::start(stage);
+        let (mut client, _) = client::start(fixture);
         assert_eq!(client.hear(), "holding");
         thread::scope(|scope| {
-            let behind = Behind::start(scope, stage);
-            until_in_line(stage, &behind);
+            let behind = Behind::start(scope, fixture);
+            until_in_line(fixture, &behind);
             let killed = Instant::now();
-            client::kill(client, stage);
-            behind.has_its_turn(stage, killed);
+            client::kill(client, fixture);
+            behind.has_its_turn(fixture, killed);
         });
-        stage.free_now();
+        fixture.free_now();
     }
 }
 
 /// The one behind needs the only permit, or shares the lock with whom the first in line waited for.
-fn serve(stage: &Stage, behind: Behind<'_>, rival: Rival, interrupted: Instant) {
-    match stage.kind {
+fn serve(fixture: &Fixture, behind: Behind<'_>, rival: Rival, interrupted: Instant) {
+    match fixture.kind {
         Permit => {
-            stage.end(rival);
-            behind.has_its_turn(stage, interrupted);
+            fixture.end(rival);
+            behind.has_its_turn(fixture, interrupted);
         }
         _ => {
-            behind.has_its_turn(stage, interrupted);
-            stage.end(rival);
+            behind.has_its_turn(fixture, interrupted);
+            fixture.end(rival);
         }
     }
 }
 
 /// Somebody else holds the lock, and the first in line is interrupted.
-fn head_interrupted(stage: &Stage, pool: &Connections, interrupt: impl FnOnce(u64, &dyn Fn() -> bool)) {
-    head_of_a_line(stage, pool, PATIENCE, |_| (), interrupt);
+fn head_interrupted(fixture: &Fixture, pool: &Connections, interrupt: impl FnOnce(u64, &dyn Fn() -> bool)) {
+    head_of_a_line(fixture, pool, PATIENCE, |_| (), interrupt);
 }
 
 fn head_of_a_line(
-    stage: &Stage,
+    fixture: &Fixture,
     pool: &Connections,
     timeout: Duration,
     prepare: impl FnOnce(&mut Checkout),
     interrupt: impl FnOnce(u64, &dyn Fn() -> bool),
 ) {
-    let rival = stage.rival();
-    let (mut conn, own) = stage.checkout(pool);
+    let rival = fixture.rival();
+    let (mut conn, own) = fixture.checkout(pool);
     prepare(&mut conn);
-    let lock = stage.lock().timeout(timeout);
+    let lock = fixture.lock().timeout(timeout);
     thread::scope(|scope| {
-        let head = scope.spawn(|| stage.section(&lock, &mut conn, |_| panic!("the lock was not to be had")));
-        stage.until_waiting(own);
-        let behind = Behind::start(scope, stage);
-        stage.until_in_state(behind.id, "User lock");
+        let head = scope.spawn(|| fixture.section(&lock, &mut conn, |_| panic!("the lock was not to be had")));
+        fixture.until_waiting(own);
+        let behind = Behind::start(scope, fixture);
+        fixture.until_in_state(behind.id, "User lock");
         let interrupted = Instant::now();
         interrupt(own, &|| head.is_finished());
         joined(head);
-        serve(stage, behind, rival, interrupted);
+        serve(fixture, behind, rival, interrupted);
     });
-    stage.free_and_serves(conn, pool);
+    fixture.free_and_serves(conn, pool);
 }
 
-fn head_killed(stage: &Stage) {
-    head_interrupted(stage, &stage.pool(), |own, _| stage.kill(own));
+fn head_killed(fixture: &Fixture) {
+    head_interrupted(fixture, &fixture.pool(), |own, _| fixture.kill(own));
 }
 
 /// Between two polls, a kill does nothing.
-fn heads_query_killed(stage: &Stage) {
-    head_interrupted(stage, &stage.pool(), |own, is_over| {
+fn heads_query_killed(fixture: &Fixture) {
+    head_interrupted(fixture, &fixture.pool(), |own, is_over| {
         wait_until("the wait to be interrupted", || {
-            stage.kill_query(own);
+            fixture.kill_query(own);
             is_over()
         });
     });
 }
 
-fn head_reset(stage: &Stage) {
-    let (network, pool) = network::network(stage);
-    head_interrupted(stage, &pool, |_, _| network.reset());
+fn head_reset(fixture: &Fixture) {
+    let (network, pool) = network::network(fixture);
+    head_interrupted(fixture, &pool, |_, _| network.reset());
 }
 
-fn head_silent(stage: &Stage) {
-    let (network, pool) = network::network(stage);
+fn head_silent(fixture: &Fixture) {
+    let (network, pool) = network::network(fixture);
     let shorten = |conn: &mut Checkout| {
         sql_query(format!("SET SESSION wait_timeout = {}", WAIT_TIMEOUT.as_secs())).execute(conn).expect("SET");
     };
-    head_of_a_line(stage, &pool, TIMEOUT, shorten, |_, _| network.close_the_clients_end_only());
+    head_of_a_line(fixture, &pool, TIMEOUT, shorten, |_, _| network.close_the_clients_end_only());
 }
 
-fn heads_client_killed(stage: &Stage) {
+fn heads_client_killed(fixture: &Fixture) {
     for _ in 0..3 {
-        let rival = stage.rival();
-        let (client, own) = client::start(stage);
-        stage.until_waiting(own);
+        let rival = fixture.rival();
+        let (client, own) = client::start(fixture);
+        fixture.until_waiting(own);
         thread::scope(|scope| {
-            let behind = Behind::start(scope, stage);
-            stage.until_in_state(behind.id, "User lock");
+            let behind = Behind::start(scope, fixture);
+            fixture.until_in_state(behind.id, "User lock");
             let killed = Instant::now();
-            client::kill(client, stage);
-            serve(stage, behind, rival, killed);
+            client::kill(client, fixture);
+            serve(fixture, behind, rival, killed);
         });
-        stage.free_now();
+        fixture.free_now();
     }
 }
 
-fn server_killed_with_a_line(stage: &Stage) {
-    server::killed(stage, |mut conn, kill| {
+fn server_killed_with_a_line(fixture: &Fixture) {
+    server::killed(fixture, |mut conn, kill| {
         thread::scope(|scope| {
             let mut line = None;
-            stage.section(&stage.lock(), &mut conn, |_| {
-                let behind = Behind::start(scope, stage);
-                until_in_line(stage, &behind);
+            fixture.section(&fixture.lock(), &mut conn, |_| {
+                let behind = Behind::start(scope, fixture);
+                until_in_line(fixture, &behind);
                 line = Some(behind);
                 kill();
                 Result::Ok(())
             });
-            stage.check(joined(line.expect("the closure has run").thread).is_none(), "somebody was served");
+            fixture.check(joined(line.expect("the closure has run").thread).is_none(), "somebody was served");
         });
         conn
     });

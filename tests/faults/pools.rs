@@ -14,9 +14,9 @@ use diesel::{
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
 
 use crate::{
+    fixture::{Connections, Fixture, Manager, joined},
     scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
     sql::PATIENCE,
-    stage::{Connections, Manager, Stage, joined},
 };
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -43,58 +43,58 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn pool_of_one_with_a_caller_waiting(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, own) = stage.checkout(&pool);
+fn pool_of_one_with_a_caller_waiting(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, own) = fixture.checkout(&pool);
     thread::scope(|scope| {
-        let next = scope.spawn(|| stage.serves(&pool));
-        stage.section(&stage.lock(), &mut conn, |_| {
-            stage.kill(own);
-            stage.until_gone(own);
+        let next = scope.spawn(|| fixture.serves(&pool));
+        fixture.section(&fixture.lock(), &mut conn, |_| {
+            fixture.kill(own);
+            fixture.until_gone(own);
             Result::Ok(())
         });
-        stage.free_now();
+        fixture.free_now();
         drop(conn);
         joined(next);
     });
 }
 
-fn untested(stage: &Stage) -> Connections {
-    let manager = Manager::new(stage.server.url());
+fn untested(fixture: &Fixture) -> Connections {
+    let manager = Manager::new(fixture.server.url());
     let pool = Pool::builder().max_size(1).connection_timeout(PATIENCE).test_on_check_out(false).build(manager);
     pool.expect("a pool")
 }
 
-fn untested_killed_during_the_work(stage: &Stage) {
-    let pool = untested(stage);
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |_| {
-        stage.kill(own);
-        stage.until_gone(own);
+fn untested_killed_during_the_work(fixture: &Fixture) {
+    let pool = untested(fixture);
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |_| {
+        fixture.kill(own);
+        fixture.until_gone(own);
         Result::Ok(())
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
-fn untested_killed_while_waiting(stage: &Stage) {
-    let (pool, rival) = (untested(stage), stage.rival());
-    let (mut conn, _) = stage.checkout(&pool);
-    stage.waiting_section(&mut conn, |own| stage.kill(own));
+fn untested_killed_while_waiting(fixture: &Fixture) {
+    let (pool, rival) = (untested(fixture), fixture.rival());
+    let (mut conn, _) = fixture.checkout(&pool);
+    fixture.waiting_section(&mut conn, |own| fixture.kill(own));
     drop(conn);
-    stage.free_after(rival);
-    stage.serves(&pool);
+    fixture.free_after(rival);
+    fixture.serves(&pool);
 }
 
-fn untested_killed_in_failing_work(stage: &Stage) {
-    let pool = untested(stage);
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |conn| {
-        stage.kill(own);
-        stage.until_gone(own);
+fn untested_killed_in_failing_work(fixture: &Fixture) {
+    let pool = untested(fixture);
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |conn| {
+        fixture.kill(own);
+        fixture.until_gone(own);
         sql_query("SELECT 1").execute(conn)?;
         Result::Ok(())
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 /// Keeps every connection that the pool removes.
@@ -113,18 +113,18 @@ impl std::fmt::Debug for Hoard {
     }
 }
 
-fn pool_that_keeps_removed_connections(stage: &Stage) {
-    let (hoard, proxy) = (Hoard::default(), InterruptingProxy::to(stage.server.tcp_url()));
+fn pool_that_keeps_removed_connections(fixture: &Fixture) {
+    let (hoard, proxy) = (Hoard::default(), InterruptingProxy::to(fixture.server.tcp_url()));
     let pool = Pool::builder().max_size(1).connection_customizer(Box::new(hoard.clone()));
     let pool = pool.build(Manager::new(proxy.url())).expect("a pool");
-    let (mut conn, own) = stage.checkout(&pool);
-    stage.section(&stage.lock(), &mut conn, |_| {
+    let (mut conn, own) = fixture.checkout(&pool);
+    fixture.section(&fixture.lock(), &mut conn, |_| {
         // No release succeeds.
         proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
         Result::Ok(())
     });
     proxy.interrupt(0, "");
-    stage.free_and_serves(conn, &pool);
-    stage.check(hoard.0.lock().unwrap().len() == 1, "the connection was not kept");
-    stage.until_gone(own);
+    fixture.free_and_serves(conn, &pool);
+    fixture.check(hoard.0.lock().unwrap().len() == 1, "the connection was not kept");
+    fixture.until_gone(own);
 }

@@ -7,7 +7,7 @@ use std::{
 
 use diesel_named_lock::NamedLockError;
 
-use crate::{lock::Kind, stage::Stage};
+use crate::{fixture::Fixture, lock::Kind};
 
 /// The lock is free for others before the section has returned: their first, unwaiting attempt succeeds.
 pub const AT_ONCE: Duration = Duration::ZERO;
@@ -18,7 +18,7 @@ pub const SOON: Duration = Duration::from_secs(20);
 #[derive(Debug, Clone)]
 pub struct Scenario {
     pub name: &'static str,
-    pub run: fn(&Stage),
+    pub run: fn(&Fixture),
     /// What is locked.
     pub kind: Kind,
     pub expected: Expected,
@@ -95,7 +95,7 @@ pub struct Observed {
 }
 
 /// A scenario that expects its caller to see `surely`, on a server that is unharmed.
-pub fn scenario(name: &'static str, run: fn(&Stage), surely: &'static [Outcome]) -> Scenario {
+pub fn scenario(name: &'static str, run: fn(&Fixture), surely: &'static [Outcome]) -> Scenario {
     let (perhaps, pool, server) = (&[][..], &[][..], Fate::Unharmed);
     let expected = Expected { surely, perhaps, free_within: AT_ONCE, since: "the section's end", pool, server };
     Scenario { name, run, kind: Kind::Named, expected }

@@ -15,10 +15,10 @@ use testkit::{
 };
 
 use crate::{
+    fixture::{Checkout, Fixture, joined},
     scenario::{Fate, Outcome::*, Scenario, Served::*, scenario},
     servers,
     sql::PATIENCE,
-    stage::{Checkout, Stage, joined},
 };
 
 /// For how long a server is stopped.
@@ -49,32 +49,32 @@ pub fn scenarios() -> Vec<Scenario> {
 }
 
 /// Plays `section` on a connection to the server, which dies when it says so. Its address then leads to a new one.
-pub fn killed(stage: &Stage, section: impl FnOnce(Checkout, &dyn Fn()) -> Checkout) {
+pub fn killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn Fn()) -> Checkout) {
     let next = servers::spare();
-    let network = Proxy::to(&stage.server);
-    let pool = stage.pool_at(network.url());
-    let (conn, _) = stage.checkout(&pool);
+    let network = Proxy::to(&fixture.server);
+    let pool = fixture.pool_at(network.url());
+    let (conn, _) = fixture.checkout(&pool);
     let conn = section(conn, &|| {
         network.lead_to(&next);
-        kill(&stage.server);
+        kill(&fixture.server);
     });
-    stage.move_to(&next);
-    stage.free_and_serves(conn, &pool);
+    fixture.move_to(&next);
+    fixture.free_and_serves(conn, &pool);
     drop(pool);
     servers::give_back(Arc::clone(&next));
 }
 
-pub fn server_killed_while_waiting(stage: &Stage) {
-    let _rival = stage.rival();
-    killed(stage, |mut conn, kill| {
-        stage.waiting_section(&mut conn, |_| kill());
+pub fn server_killed_while_waiting(fixture: &Fixture) {
+    let _rival = fixture.rival();
+    killed(fixture, |mut conn, kill| {
+        fixture.waiting_section(&mut conn, |_| kill());
         conn
     });
 }
 
-pub fn server_killed_during_the_work(stage: &Stage) {
-    killed(stage, |mut conn, kill| {
-        stage.section(&stage.lock(), &mut conn, |_| {
+pub fn server_killed_during_the_work(fixture: &Fixture) {
+    killed(fixture, |mut conn, kill| {
+        fixture.section(&fixture.lock(), &mut conn, |_| {
             kill();
             Result::Ok(())
         });
@@ -82,41 +82,41 @@ pub fn server_killed_during_the_work(stage: &Stage) {
     });
 }
 
-pub fn server_stopped_while_waiting(stage: &Stage) {
-    let (pool, rival) = (stage.pool(), stage.rival());
-    let (mut conn, own) = stage.checkout(&pool);
-    let lock = stage.lock().timeout(TIMEOUT);
+pub fn server_stopped_while_waiting(fixture: &Fixture) {
+    let (pool, rival) = (fixture.pool(), fixture.rival());
+    let (mut conn, own) = fixture.checkout(&pool);
+    let lock = fixture.lock().timeout(TIMEOUT);
     let start = Instant::now();
     thread::scope(|scope| {
-        let section = scope.spawn(|| stage.section(&lock, &mut conn, |_| panic!("the lock was not to be had")));
-        stage.until_waiting(own);
-        stop(&stage.server);
+        let section = scope.spawn(|| fixture.section(&lock, &mut conn, |_| panic!("the lock was not to be had")));
+        fixture.until_waiting(own);
+        stop(&fixture.server);
         thread::sleep((TIMEOUT + STOPPED).saturating_sub(start.elapsed()));
-        stage.check(!section.is_finished(), "the section ended while the server was stopped");
-        resume(&stage.server);
+        fixture.check(!section.is_finished(), "the section ended while the server was stopped");
+        resume(&fixture.server);
         joined(section);
     });
-    stage.free_after(rival);
+    fixture.free_after(rival);
     drop(conn);
-    stage.serves(&pool);
+    fixture.serves(&pool);
 }
 
-fn server_stopped_during_the_work(stage: &Stage) {
-    let pool = stage.pool();
-    let (mut conn, _) = stage.checkout(&pool);
+fn server_stopped_during_the_work(fixture: &Fixture) {
+    let pool = fixture.pool();
+    let (mut conn, _) = fixture.checkout(&pool);
     let start = Instant::now();
     thread::scope(|scope| {
-        stage.section(&stage.lock(), &mut conn, |_| {
-            stop(&stage.server);
+        fixture.section(&fixture.lock(), &mut conn, |_| {
+            stop(&fixture.server);
             scope.spawn(|| {
                 thread::sleep(STOPPED);
-                resume(&stage.server);
+                resume(&fixture.server);
             });
             Result::Ok(())
         });
-        stage.check(start.elapsed() >= STOPPED, "the section ended while the server was stopped");
+        fixture.check(start.elapsed() >= STOPPED, "the section ended while the server was stopped");
     });
-    stage.free_and_serves(conn, &pool);
+    fixture.free_and_serves(conn, &pool);
 }
 
 pub fn kill(server: &Server) {

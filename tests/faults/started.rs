@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::child::{self, Child};
 
 use crate::{
+    fixture::Fixture,
     guards::{FREE_WHEN_IDLE, IDLE_LIMIT, OFTEN},
     scenario::{Outcome::*, SOON, Scenario, scenario},
     sql::{PATIENCE, connect, get_lock, wait_until},
-    stage::Stage,
 };
 
 /// Which argument makes a child start another process. Another argument says whether it is to release its guard.
@@ -64,9 +64,9 @@ pub fn main(arguments: &[String]) {
 }
 
 /// A client that holds the lock, and what it has started.
-fn start(stage: &Stage, releases: &str, idle_limit: &str) -> (Child, Started) {
+fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Started) {
     let parent = std::process::id().to_string();
-    let mut client = Child::start(&[stage.server.url(), &stage.name, CHILD, releases, idle_limit, &parent], &[]);
+    let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD, releases, idle_limit, &parent], &[]);
     let started = client.hear().parse().expect("a process id");
     (client, Started(Pid::from_raw(started).expect("a process id")))
 }
@@ -92,34 +92,34 @@ impl Started {
     }
 }
 
-fn outlives_its_killed_client(stage: &Stage) {
-    let (client, started) = start(stage, DOES_NOT, "");
+fn outlives_its_killed_client(fixture: &Fixture) {
+    let (client, started) = start(fixture, DOES_NOT, "");
     client.kill();
-    stage.saw(ProcessKilled);
+    fixture.saw(ProcessKilled);
     if started.has_sockets() {
-        let free = get_lock(&mut *stage.control(), &stage.name, Duration::from_secs(1)).expect("GET_LOCK");
-        stage.check(!free, "the lock was free although the connection is open");
-        stage.note("the connection was inherited, and the lock held on".to_owned());
+        let free = get_lock(&mut *fixture.control(), &fixture.name, Duration::from_secs(1)).expect("GET_LOCK");
+        fixture.check(!free, "the lock was free although the connection is open");
+        fixture.note("the connection was inherited, and the lock held on".to_owned());
     }
     let ended = Instant::now();
     started.kill();
-    stage.free_since(ended);
+    fixture.free_since(ended);
 }
 
-fn with_an_idle_limit(stage: &Stage) {
-    let (client, started) = start(stage, DOES_NOT, "idle limit");
+fn with_an_idle_limit(fixture: &Fixture) {
+    let (client, started) = start(fixture, DOES_NOT, "idle limit");
     let killed = Instant::now();
     client.kill();
-    stage.saw(ProcessKilled);
-    stage.free_since(killed);
+    fixture.saw(ProcessKilled);
+    fixture.free_since(killed);
     started.kill();
 }
 
-fn while_the_guard_is_released(stage: &Stage) {
-    let (mut client, started) = start(stage, RELEASES, "");
+fn while_the_guard_is_released(fixture: &Fixture) {
+    let (mut client, started) = start(fixture, RELEASES, "");
     assert_eq!(client.hear(), "released");
-    stage.free_now();
+    fixture.free_now();
     started.kill();
-    stage.check(client.hear() == "true", "the connection is not healthy when the started process has ended");
-    stage.saw(Ok);
+    fixture.check(client.hear() == "true", "the connection is not healthy when the started process has ended");
+    fixture.saw(Ok);
 }

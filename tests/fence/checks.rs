@@ -12,7 +12,7 @@ use diesel_named_lock::fence::{self, FenceError};
 
 use testkit::{backend::DbConnection, round_trips::round_trips_of, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// A check in a transaction of its own.
 fn check(conn: &mut DbConnection, name: &str, token: u64) -> Result<(), FenceError> {

@@ -10,7 +10,7 @@ use testkit::{
     world::{PATIENCE, SOON},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// A server of its own, for it is hurt.
 fn server_with_fences() -> Server {

@@ -8,7 +8,7 @@ use diesel_named_lock::{
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn no_token(conn: &mut DbConnection, name: &str) -> FenceError {
     conn.with_fenced_lock(name, SOON, |_, _| -> Result<(), FenceError> { unreachable!("there is no token") })

@@ -10,7 +10,7 @@ use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_INSERT_ID()"];
 
@@ -89,9 +89,9 @@ fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut 
 #[test]
 fn under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row() {
     let (database, name) = (database_with_fences(), fresh("rain"));
-    let mut onlooker = database.connect();
-    let token = fencing(token(&mut onlooker, &name));
-    let mut checks = || number(&mut onlooker, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences");
+    let mut observer = database.connect();
+    let token = fencing(token(&mut observer, &name));
+    let mut checks = || number(&mut observer, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences");
     let passed = under_a_rain_of_kill_query(&database, |writer| {
         let before = checks();
         match writer.transaction(|writer| fence::check(writer, &name, token)) {

@@ -4,10 +4,10 @@
 mod checks;
 mod crash;
 mod errors;
+mod fixture;
 mod interrupted;
 #[cfg(feature = "async")]
 mod nonblocking;
 mod processes;
-mod stage;
 mod tokens;
 mod uncommitted;

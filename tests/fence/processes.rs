@@ -8,7 +8,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 const SECTIONS_EACH: usize = 25;
 

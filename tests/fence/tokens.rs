@@ -10,7 +10,7 @@ use diesel_named_lock::{NamedLockError, fence::FenceError};
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn tokens_begin_at_one_and_go_up_by_every_section() {

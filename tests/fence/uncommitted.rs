@@ -6,7 +6,7 @@ use test_server::Server;
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 const BEGUN: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
 

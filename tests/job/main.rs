@@ -11,7 +11,6 @@ mod given_up;
 mod interrupted;
 mod keys;
 mod long_runs;
-mod look;
 mod lost;
 mod machine;
 mod maintenance;
@@ -19,6 +18,7 @@ mod monitor;
 mod names;
 #[cfg(feature = "async")]
 mod nonblocking;
+mod not_due_without_lock;
 mod old_table;
 mod per_database;
 mod periods;

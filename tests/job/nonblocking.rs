@@ -244,8 +244,8 @@ async fn what_the_work_leaves_uncommitted_is_committed_if_it_succeeds_and_rolled
         let state = last_run(&database, &job).state;
         assert_eq!(matches!(state, JobState::Succeeded { .. }), !fails, "{before}: {state:?}");
         assert_eq!(matches!(state, JobState::Failed { .. }), fails, "{before}: {state:?}");
-        let mut onlooker = connect_to(&database.tcp_url()).await;
-        assert_eq!(number(&mut onlooker, "SELECT COUNT(*) AS number FROM written").await, rows, "{before}");
+        let mut observer = connect_to(&database.tcp_url()).await;
+        assert_eq!(number(&mut observer, "SELECT COUNT(*) AS number FROM written").await, rows, "{before}");
     }
 }
 

@@ -184,7 +184,7 @@ fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back
 fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_run() {
     let server = Server::start(server().product()).expect("a server");
     let connect = || DbConnection::establish(server.url()).expect("a connection");
-    let (mut conn, mut backup, mut onlooker) = (connect(), connect(), connect());
+    let (mut conn, mut backup, mut observer) = (connect(), connect(), connect());
     conn.batch_execute(UP).and_then(|()| conn.batch_execute("CREATE TABLE written (id INT)")).unwrap();
     let (block, end): (&[&str], _) = match is_mysql() {
         true => (&["FLUSH TABLES WITH READ LOCK"], "UNLOCK TABLES"),
@@ -203,8 +203,8 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_ru
                     "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST
                      WHERE ID = {own} AND (INFO LIKE 'COMMIT%' OR INFO LIKE 'UPDATE%')"
                 );
-                wait_until("the end to wait for the backup", || number(&mut onlooker, &waits) == Some(1));
-                onlooker.batch_execute(&format!("KILL QUERY {own}")).unwrap();
+                wait_until("the end to wait for the backup", || number(&mut observer, &waits) == Some(1));
+                observer.batch_execute(&format!("KILL QUERY {own}")).unwrap();
                 backup.batch_execute(end).unwrap();
             });
             Ok::<_, JobError>(())

@@ -19,7 +19,7 @@ use diesel_named_lock::{
 
 use testkit::{backend::DbConnection, round_trips::last_statement, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn one_candidate_leads_and_the_others_learn_its_session() {

@@ -11,7 +11,7 @@ use log::Level;
 
 use testkit::{logged::logged, proxy::Proxy, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {

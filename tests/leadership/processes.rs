@@ -9,7 +9,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 const CHILD_TEST: [&str; 3] =
     ["--exact", "processes::a_leader_that_is_killed_is_followed_by_another_process", "--nocapture"];

@@ -7,7 +7,7 @@ use diesel_named_lock::fence::{self, FenceError};
 
 use testkit::{backend::DbConnection, database::database, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// The SQL that this crate ships, as somebody would copy it.
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");

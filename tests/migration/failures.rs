@@ -10,7 +10,7 @@ use diesel_named_lock::{
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before() {
@@ -121,7 +121,7 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     other.batch_execute("BEGIN; SELECT * FROM __diesel_schema_migrations FOR UPDATE").unwrap();
 
     let tries = thread::spawn(move || {
-        let pending = crate::stage::migrations(&[("4_four", "DO 4", "")]);
+        let pending = crate::fixture::migrations(&[("4_four", "DO 4", "")]);
         let mut run = || conn.run_pending_migrations_locked(source(&pending), SOON);
         (run(), run())
     });

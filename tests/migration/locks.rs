@@ -11,7 +11,7 @@ use diesel_named_lock::{
 use log::Level;
 use testkit::{logged::logged, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[track_caller]
 fn assert_busy<T: std::fmt::Debug>(outcome: Result<T, MigrationError>) {

@@ -1,6 +1,7 @@
 //! Migrations under the lock, with several real processes: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod failures;
+mod fixture;
 mod locks;
 #[cfg(feature = "async")]
 mod nonblocking;
@@ -11,7 +12,6 @@ mod restored;
 mod revert;
 mod sessions;
 mod sets;
-mod stage;
 mod startup;
 mod tenants;
 mod upgrade;

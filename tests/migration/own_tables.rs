@@ -8,7 +8,7 @@ use diesel_named_lock::{
 };
 use testkit::{backend::DbConnection, formats::*, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Returns the columns and constraints of both tables. Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from MySQL.
 fn definitions(conn: &mut DbConnection) -> Vec<String> {

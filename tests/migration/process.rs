@@ -10,7 +10,7 @@ use testkit::{
     world::{PATIENCE, id},
 };
 
-use crate::stage::{Database, database, texts, three_tables};
+use crate::fixture::{Database, database, texts, three_tables};
 
 /// This test is also the entry point of the child processes.
 #[test]

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use testkit::world::{SOON, assert_free, hold_elsewhere, holder, is_mysql, wait_until, wait_until_waiting};
 
-use crate::{process::Process, stage::*};
+use crate::{fixture::*, process::Process};
 
 const PROCESSES: usize = 6;
 

@@ -7,7 +7,7 @@ use diesel_named_lock::{
 };
 use testkit::{backend::DbConnection, clusters::start, ignoring::*, interrupting::InterruptingProxy, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 const CHANGES: &str = "
     SET NAMES latin1; SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE;

@@ -5,7 +5,7 @@ use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn the_last_migration_is_reverted_and_its_version_returned() {

@@ -27,7 +27,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait for an
 /// response that never comes, while the server waits for the next statement.

@@ -6,7 +6,7 @@ use diesel_named_lock::migration::{MIGRATIONS, MigrationError, MigrationExt};
 
 use testkit::{backend::Db, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 struct All(FileBasedMigrations);
 

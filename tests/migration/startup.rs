@@ -9,9 +9,9 @@ use diesel_named_lock::{
 };
 use testkit::{backend::Db, formats::*, world::*};
 
+use crate::fixture::*;
 #[cfg(feature = "async")]
 use crate::nonblocking::wrapper;
-use crate::stage::*;
 
 fn run_both(conn: &mut impl MigrationExt<Db>, is_crate_first: bool) {
     for is_crate in [is_crate_first, !is_crate_first] {

@@ -17,7 +17,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn migrations_jobs_and_tokens_are_those_of_the_current_database() {

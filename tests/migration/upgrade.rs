@@ -16,7 +16,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Issues a token of `report`, checks it, and returns it.
 fn checked_token(database: &Database) -> Result<u64, FenceError> {

@@ -10,7 +10,7 @@ use diesel_named_lock::{
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn the_holder_is_killed_and_named_and_its_section_is_lost() {

@@ -11,7 +11,7 @@ use test_server::Server;
 
 use testkit::{backend::DbConnection, clusters::connect_to, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 type Guard = NamedLockGuard<DbConnection>;
 

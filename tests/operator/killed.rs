@@ -21,7 +21,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// How long a query is asked over and over.
 const LONG_ENOUGH: Duration = Duration::from_secs(3);

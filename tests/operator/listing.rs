@@ -10,7 +10,7 @@ use diesel_named_lock::{
 
 use testkit::{backend::DbConnection, clusters::connect_to, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_held_lock_is_listed_with_its_holder() {

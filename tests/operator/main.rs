@@ -5,6 +5,7 @@
 mod breaking;
 mod clusters;
 mod families;
+mod fixture;
 mod galera;
 mod group;
 mod haproxy;
@@ -17,5 +18,4 @@ mod proxies;
 mod proxy;
 mod report;
 mod router;
-mod stage;
 mod switched_off;

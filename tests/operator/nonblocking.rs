@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 /// To the shared server, which lists its locks.
 async fn operator() -> AsyncDbConnection {
-    crate::stage::lacks_plugin();
+    crate::fixture::lacks_plugin();
     connect().await
 }
 

@@ -5,7 +5,7 @@ use diesel_named_lock::operator::{OperatorError, break_lock, named_locks};
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[track_caller]
 fn grant_of<T: std::fmt::Debug>(outcome: Result<T, OperatorError>) -> String {

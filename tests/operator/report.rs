@@ -14,7 +14,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 pub fn found(report: &ServerReport, topic: Topic) -> Vec<&Finding> {
     report.findings.iter().filter(|finding| finding.topic == topic).collect()

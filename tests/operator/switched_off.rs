@@ -11,7 +11,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Each in turn, since each is of the whole server.
 #[test]

@@ -10,7 +10,7 @@ use testkit::{
     world::*,
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Of a section, once what it needs is prepared.
 fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {

@@ -11,7 +11,7 @@ use diesel_named_lock::{NamedLock, NamedLockError};
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn as_many_sections_as_there_are_permits_run_at_once_and_no_more() {

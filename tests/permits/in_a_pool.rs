@@ -18,7 +18,7 @@ use diesel_named_lock::{
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn locks(size: u32) -> NamedLockPool<Manager> {
     let pool = Pool::builder().max_size(size).connection_timeout(SOON).build(Manager::new(server().url()));

@@ -5,7 +5,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {

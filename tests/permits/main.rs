@@ -1,6 +1,7 @@
 //! Several holders at once: permits, and locks that are shared or exclusive.
 
 mod cost;
+mod fixture;
 mod holders;
 mod in_a_pool;
 mod interrupted;
@@ -9,5 +10,4 @@ mod many;
 mod nonblocking;
 mod refused;
 mod shared;
-mod stage;
 mod waiting;

@@ -6,7 +6,7 @@ use diesel_named_lock::NamedLockError;
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_section_holds_several_permits_and_others_the_rest() {

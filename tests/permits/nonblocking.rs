@@ -27,7 +27,7 @@ use tokio::{
 
 use testkit::{backend::AsyncDbConnection, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()

@@ -5,7 +5,7 @@ use diesel_named_lock::{ConnectionId, NamedLockError, permits::SharedLock};
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_second_permit_on_the_same_connection_is_refused_and_the_first_is_kept() {

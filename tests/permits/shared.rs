@@ -10,7 +10,7 @@ use diesel_named_lock::{NamedLockError, permits::SharedLock};
 
 use testkit::world::*;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 fn lock(name: &str) -> SharedLock {
     SharedLock::new(name).unwrap()

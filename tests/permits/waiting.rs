@@ -12,7 +12,7 @@ use log::Level;
 
 use testkit::{logged::logged, world::*};
 
-use crate::stage::*;
+use crate::fixture::*;
 
 #[test]
 fn a_section_waits_until_a_permit_is_free() {

@@ -10,7 +10,7 @@ use testkit::{
     world::{Manager, PATIENCE, SOON, fresh, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the limit.
 #[test]

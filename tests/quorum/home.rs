@@ -18,7 +18,7 @@ use testkit::{
     world::{begin, fresh, number, release_lock, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 

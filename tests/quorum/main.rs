@@ -2,10 +2,10 @@
 
 mod clusters;
 mod costs;
+mod fixture;
 mod home;
 mod members;
 mod nodes;
 mod refused;
 mod sections;
-mod stage;
 mod storm;

@@ -9,7 +9,7 @@ use testkit::{
     world::{SOON, fresh, id, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 /// On a busy machine, healthy nodes are not silent for two thirds of it.
 const LIMIT: Duration = Duration::from_secs(12);

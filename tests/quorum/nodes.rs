@@ -13,7 +13,7 @@ use testkit::{
     world::{Manager, PATIENCE, fresh, id, number, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 

@@ -9,7 +9,7 @@ use diesel_named_lock::{
 };
 use testkit::world::Manager;
 
-use crate::stage::pool_to;
+use crate::fixture::pool_to;
 
 const NOWHERE: &str = "root@127.0.0.1:1/test";
 

@@ -23,7 +23,7 @@ use testkit::{
     world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, release_lock, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 

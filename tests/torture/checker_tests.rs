@@ -6,8 +6,8 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::{
     checker::check,
+    held_locks::{self, HeldLocks},
     history::{Event, Gone, History, Killed, Outcome, Report, SectionId, Write},
-    look::{self, Look},
     subject::{PERMITS, SHARED, capacity},
     tables::LEADER,
     violation::Kind,
@@ -112,12 +112,12 @@ pub fn trials() -> Vec<Trial> {
         ),
         trial("a_lock_held_before", told(held), &[Kind::Leak]),
         trial("a_healthy_session_killed", killed(false), &[Kind::HealthyKilled]),
-        trial("a_session_killed_by_the_tormentor_too", ended(killed(false)), &[]),
+        trial("a_session_killed_by_the_fault_injector_too", ended(killed(false)), &[]),
         trial("a_session_killed_for_a_doubtful_grant", killed(true), &[]),
         trial("a_session_killed_after_a_reported_section", killed_after_section(&[FIRST]), &[Kind::HealthyKilled]),
         trial("a_session_killed_by_a_process_that_died_before_its_report", killed_after_section(&[]), &[]),
         trial("a_healthy_session_gone", gone(), &[Kind::HealthyKilled]),
-        trial("a_session_gone_that_the_tormentor_killed", ended(gone()), &[]),
+        trial("a_session_gone_that_the_fault_injector_killed", ended(gone()), &[]),
     ]
 }
 
@@ -157,7 +157,7 @@ fn killed_after_section(reported: &[u64]) -> History {
     History { killed: killed(false).killed, ..with_events(&[FIRST, FIRST], reported) }
 }
 
-/// The tormentor has killed its session.
+/// The fault injector has killed its session.
 fn ended(history: History) -> History {
     History { interrupted: [FIRST].into(), ended: [FIRST].into(), ..history }
 }
@@ -213,7 +213,7 @@ fn on_one_session(mut history: History) -> History {
 
 /// A session came to a section with these locks.
 fn came_with(held: &str, kinds: &[&str]) -> History {
-    let leak = look::leak(&Look { id: FIRST, held: held.to_owned() }, kinds);
+    let leak = held_locks::leak(&HeldLocks { id: FIRST, held: held.to_owned() }, kinds);
     History { found: leak.into_iter().collect(), ..History::default() }
 }
 

@@ -155,7 +155,7 @@ pub struct History {
     pub writes: Vec<Write>,
     pub counters: Vec<Counter>,
     pub reports: Vec<Report>,
-    /// The sessions that the tormentor has aimed at.
+    /// The sessions that the fault injector has aimed at.
     pub interrupted: HashSet<u64>,
     /// Those of them that it has killed.
     pub ended: HashSet<u64>,

@@ -1,5 +1,5 @@
 //! Several processes run thousands of sections over a few locks, permits, and a lock that is shared or exclusive, many of
-//! them through a `NamedLockPool` or by guards, blocking ones and async ones, and lead in turn, while a tormentor kills their
+//! them through a `NamedLockPool` or by guards, blocking ones and async ones, and lead in turn, while a fault injector kills their
 //! statements, their sessions and themselves, and futures are dropped. A checker reads the history and says whether a promise
 //! was broken.
 //!
@@ -31,15 +31,17 @@ mod checker;
 mod checker_tests;
 mod control;
 mod crew;
+mod fault_injector;
 mod guards;
 mod healthy;
+mod held_locks;
 mod history;
 mod leaders;
 mod leaks;
 mod locking;
-mod look;
 mod manager;
 mod message;
+mod observer;
 mod performer;
 mod report;
 mod run;
@@ -48,9 +50,7 @@ mod semaphore;
 mod subject;
 mod tables;
 mod tasks;
-mod tormentor;
 mod violation;
-mod witness;
 mod worker;
 mod workload;
 
@@ -102,7 +102,7 @@ fn main() -> ExitCode {
         wrong("checker_finds_an_exclusive_section_beside_a_shared_one", Locking::ExclusiveBesideShared, Kind::Overlap),
     ];
     trials.extend(checker_tests::trials());
-    trials.push(witness::trial());
+    trials.push(observer::trial());
     libtest_mimic::run(&test, trials).exit_code()
 }
 

@@ -1,4 +1,4 @@
-//! Makes the connections of a worker, each with a witness, and closes none that is healthy by itself.
+//! Makes the connections of a worker, each with an observer, and closes none that is healthy by itself.
 
 use std::{thread, time::Duration};
 
@@ -11,7 +11,7 @@ use diesel::{
     sql_types::{BigInt, Unsigned},
 };
 
-use crate::{message::Message, witness::Witness};
+use crate::{message::Message, observer::Observer};
 
 /// Like Diesel's `ConnectionManager`, but only this crate can make the pool close a healthy connection.
 ///
@@ -55,12 +55,12 @@ impl ManageConnection for Manager {
     }
 }
 
-/// With a witness. Also its session.
+/// With an observer. Also its session.
 pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
     let mut conn = MysqlConnection::establish(url)?;
     let session = until_responded(|| sql_query("SELECT CONNECTION_ID() AS id").get_result::<Session>(&mut conn));
     let Session { id } = session.map_err(ConnectionError::CouldntSetupConfiguration)?;
-    conn.set_instrumentation(Witness::new(id, url));
+    conn.set_instrumentation(Observer::new(id, url));
     Ok((conn, id))
 }
 

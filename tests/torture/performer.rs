@@ -10,9 +10,9 @@ use std::{
 use diesel::connection::{AnsiTransactionManager, TransactionManager};
 
 use crate::{
+    held_locks::check_held_locks,
     history::{Outcome, Report, SectionId},
     locking::{self, Conn, Locking, Locks, Order, Place, Verdict, WorkError},
-    look::look_at,
     message::Message,
     tables::{insert_event, read_counter, write_counter},
     violation::{Kind, Violation},
@@ -48,7 +48,7 @@ impl Performer<'_> {
         let mut work = |conn: &mut Conn| {
             waited.get_or_insert_with(|| begun.elapsed());
             if in_turn {
-                connection = look_at(conn, &plan.subject.kinds(), self);
+                connection = check_held_locks(conn, &plan.subject.kinds(), self);
             }
             self.work(conn, plan, connection)
         };

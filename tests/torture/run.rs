@@ -1,4 +1,4 @@
-//! One run: workers, a tormentor, checkpoints, and the checker at the end.
+//! One run: workers, a fault injector, checkpoints, and the checker at the end.
 
 use std::{
     error::Error,
@@ -12,13 +12,13 @@ use test_server::Server;
 use crate::{
     checker,
     crew::Crew,
+    fault_injector::FaultInjector,
     history::History,
     leaks,
     locking::Locking,
     report::Summary,
     schedule::{Aim, Means, Schedule},
     tables,
-    tormentor::Tormentor,
     violation::{Kind, Violation},
     worker::Orders,
 };
@@ -44,7 +44,7 @@ pub struct Settings {
     pub means: Means,
     /// The mean time between two faults.
     pub pace: Duration,
-    /// From one checkpoint to the next, in faults (or, without a tormentor, in the time of so many).
+    /// From one checkpoint to the next, in faults (or, without a fault injector, in the time of so many).
     pub checkpoint: u32,
     pub hasty: bool,
     /// A lock that is held for so long while no section runs, has leaked.
@@ -62,13 +62,13 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
     let mut conn = MysqlConnection::establish(server.url())?;
     tables::create(&mut conn)?;
     let pid = server.pid().ok_or("the server is not ours to hurt")?;
-    let mut tormentor = Tormentor::new(conn, pid);
+    let mut fault_injector = FaultInjector::new(conn, pid);
     let mut crew = Crew::start((0..settings.processes).map(|process| orders(server, settings, process)))?;
 
-    torment(settings, &mut tormentor, &mut crew)?;
+    inject_faults(settings, &mut fault_injector, &mut crew)?;
     // If something was found, workers may be gone or hang.
     if crew.violations.is_empty() {
-        checkpoint(settings, &mut tormentor, &mut crew)?;
+        checkpoint(settings, &mut fault_injector, &mut crew)?;
     }
     let hand_offs = crew.hand_offs;
     crew.end();
@@ -80,16 +80,16 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
         closed: mem::take(&mut crew.closed),
         gone: mem::take(&mut crew.gone),
         given_up: mem::take(&mut crew.given_up),
-        interrupted: tormentor.interrupted,
-        ended: tormentor.ended,
-        kills: tormentor.kills,
-        ..tables::load(&mut tormentor.conn)?
+        interrupted: fault_injector.interrupted,
+        ended: fault_injector.ended,
+        kills: fault_injector.kills,
+        ..tables::load(&mut fault_injector.conn)?
     };
     let violations = checker::check(&history);
     Ok(Summary {
         settings: settings.clone(),
         history,
-        faults: tormentor.done,
+        faults: fault_injector.done,
         hand_offs,
         violations,
         time: start.elapsed(),
@@ -122,24 +122,29 @@ fn orders(server: &Server, settings: &Settings, process: u8) -> Orders {
 }
 
 /// Until there was enough of everything, or something was found.
-fn torment(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> Result<(), Box<dyn Error>> {
+fn inject_faults(
+    settings: &Settings,
+    fault_injector: &mut FaultInjector,
+    crew: &mut Crew,
+) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
     let mut schedule = Schedule::new(settings.seed, settings.means, settings.pace);
     for count in 1.. {
         let planned = schedule.next_fault();
         thread::sleep(planned.after);
         if settings.means != Means::None {
-            tormentor.interrupt(planned, crew)?;
+            fault_injector.interrupt(planned, crew)?;
         }
         crew.listen();
-        check_availability(settings, tormentor, crew)?;
-        if count % settings.checkpoint == 0 && crew.violations.is_empty() && checkpoint(settings, tormentor, crew)? {
+        check_availability(settings, fault_injector, crew)?;
+        if count % settings.checkpoint == 0 && crew.violations.is_empty() && checkpoint(settings, fault_injector, crew)?
+        {
             crew.go_on();
         }
         if count % SIGN_OF_LIFE == 0 {
             eprintln!("{count} faults, {} sections so far", crew.ran);
         }
-        let enough = crew.ran >= settings.sections && tormentor.done() >= settings.faults;
+        let enough = crew.ran >= settings.sections && fault_injector.done() >= settings.faults;
         if enough || !crew.violations.is_empty() {
             break;
         }
@@ -151,13 +156,13 @@ fn torment(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> R
     Ok(())
 }
 
-fn check_availability(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> QueryResult<()> {
+fn check_availability(settings: &Settings, fault_injector: &mut FaultInjector, crew: &mut Crew) -> QueryResult<()> {
     if let Some(process) = crew.succeeded.iter().position(|last| last.elapsed() > settings.recovery) {
         let what = format!("no section of process {process} has succeeded for {:?}", settings.recovery);
         crew.violations.push(Violation::new(Kind::NoRecovery, what));
     }
     let (sessions, limit) =
-        (tormentor.sessions(Aim::Any, 0)?.len(), settings.sessions * usize::from(settings.processes));
+        (fault_injector.sessions(Aim::Any, 0)?.len(), settings.sessions * usize::from(settings.processes));
     if sessions > limit {
         crew.violations.push(Violation::new(Kind::TooManySessions, format!("{sessions} sessions, more than {limit}")));
     }
@@ -165,14 +170,18 @@ fn check_availability(settings: &Settings, tormentor: &mut Tormentor, crew: &mut
 }
 
 /// Whether every worker paused, and no lock was held then. All connections are in their pools.
-fn checkpoint(settings: &Settings, tormentor: &mut Tormentor, crew: &mut Crew) -> Result<bool, Box<dyn Error>> {
+fn checkpoint(
+    settings: &Settings,
+    fault_injector: &mut FaultInjector,
+    crew: &mut Crew,
+) -> Result<bool, Box<dyn Error>> {
     if !crew.pause() {
         return Ok(false);
     }
     // Known before the look, so that one which has only just begun is not missed.
     crew.listen();
-    crew.miss(&tormentor.sessions(Aim::Any, 0)?);
-    let leaks = leaks::look(&mut tormentor.conn, settings.leak)?;
+    crew.miss(&fault_injector.sessions(Aim::Any, 0)?);
+    let leaks = leaks::look(&mut fault_injector.conn, settings.leak)?;
     let none = leaks.is_empty();
     crew.violations.extend(leaks);
     Ok(none)

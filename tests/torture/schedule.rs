@@ -43,7 +43,7 @@ pub struct Planned {
     pub gap: Duration,
 }
 
-/// What a tormentor may do.
+/// What a fault injector may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Means {
     None,

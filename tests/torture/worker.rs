@@ -15,9 +15,9 @@ use diesel_named_lock::pool::{HandedOffEvent, HandleLockEvent, NamedLockPool};
 
 use crate::{
     control::Control,
+    held_locks::check_held_locks,
     leaders,
     locking::{Locking, Locks, Place},
-    look::look_at,
     manager::Manager,
     message::Message,
     performer::Performer,
@@ -143,7 +143,7 @@ fn run_sections(orders: &Orders, thread: u8, locks: &Locks, control: &Control, w
 fn on_a_connection(pool: &Pool<Manager>, performer: Performer<'_>, plan: &Plan) {
     match pool.get() {
         Ok(mut conn) => {
-            let connection = look_at(&mut conn, &[], performer);
+            let connection = check_held_locks(&mut conn, &[], performer);
             let place = match plan.guarded {
                 Some(guarded) if performer.locking == Locking::Ours => Place::Owned(conn, guarded),
                 _ => Place::On(&mut conn),

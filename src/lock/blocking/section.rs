@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that releases the locks, too.
-pub(crate) struct HeldLock<P: Connection> {
+pub(crate) struct HeldLock<P: BlockingAccess> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
@@ -45,20 +45,20 @@ pub(crate) struct HeldLock<P: Connection> {
 }
 
 /// The access to a blocking connection.
-pub(crate) trait Connection: Access<Target: AnyConnection> {}
+pub(crate) trait BlockingAccess: Access<Target: AnyConnection> {}
 
-impl<P: Access<Target: AnyConnection>> Connection for P {}
+impl<P: Access<Target: AnyConnection>> BlockingAccess for P {}
 
 type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
 
 /// Acquires the locks. A timeout names their holder.
-pub(crate) fn enter<P: Connection>(conn: P, lock: &NamedLock) -> Result<HeldLock<P>, NamedLockError> {
+pub(crate) fn enter<P: BlockingAccess>(conn: P, lock: &NamedLock) -> Result<HeldLock<P>, NamedLockError> {
     begin(conn, lock.locks().clone(), lock.request()?)
         .map_err(|(mut conn, error)| with_holder(error, conn.connection()))
 }
 
 /// Acquires the locks, or returns the connection with the reason.
-pub(crate) fn begin<P: Connection>(
+pub(crate) fn begin<P: BlockingAccess>(
     conn: P,
     names: Names,
     request: Request,
@@ -76,18 +76,18 @@ pub(crate) fn begin<P: Connection>(
 }
 
 /// Continues with locks that are already held.
-pub(crate) fn resume<P: Connection>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
+pub(crate) fn resume<P: BlockingAccess>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
     HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now(), has_failed: false }
 }
 
-fn guard<P: Connection>(conn: P, hold: Hold) -> Guarded<P> {
+fn guard<P: BlockingAccess>(conn: P, hold: Hold) -> Guarded<P> {
     scopeguard::guard_on_unwind((conn, hold), |(mut conn, hold)| {
         // A second panic, in the `to_connection` of `run_within`, would abort the process.
         let _ = catch_unwind(AssertUnwindSafe(|| release_unwinding(conn.connection(), hold)));
     })
 }
 
-impl<P: Connection> HeldLock<P> {
+impl<P: BlockingAccess> HeldLock<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
         let value = work(self.outer());
         self.finish(value).1

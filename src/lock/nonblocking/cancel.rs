@@ -76,18 +76,18 @@ where
 }
 
 /// A connection that a section owns or borrows.
-pub(crate) trait Connection: Access<Target: AnyConnection> + Send + Sized {
+pub(crate) trait AsyncAccess: Access<Target: AnyConnection> + Send + Sized {
     /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has noticed.
     fn discard(self, _lingers: bool) {}
 }
 
-impl<C: AnyConnection> Connection for &mut C {}
+impl<C: AnyConnection> AsyncAccess for &mut C {}
 
-impl<O: Send + ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C + Send> Connection for Within<'_, O, G> {}
+impl<O: Send + ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C + Send> AsyncAccess for Within<'_, O, G> {}
 
-impl<P: Connection> Connection for Reborrowed<'_, P> {}
+impl<P: AsyncAccess> AsyncAccess for Reborrowed<'_, P> {}
 
-impl<C: AnyOwnedConnection> Connection for Owned<C> {
+impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
     fn discard(self, lingers: bool) {
         // Outside a runtime, some pools panic when a connection is dropped.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
@@ -118,7 +118,7 @@ fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
 
 /// A connection in the middle of a section. If this value is dropped, the session is discarded: no response can be awaited, and an outstanding
 /// response would be taken for the response to the next statement.
-pub(crate) struct CloseOnDrop<P: Connection> {
+pub(crate) struct CloseOnDrop<P: AsyncAccess> {
     /// `None` once it is disarmed.
     conn: Option<Closable<P>>,
     hold: Hold,
@@ -128,7 +128,7 @@ pub(crate) struct CloseOnDrop<P: Connection> {
     closing: Option<Arc<ClosingSessions>>,
 }
 
-impl<P: Connection> CloseOnDrop<P> {
+impl<P: AsyncAccess> CloseOnDrop<P> {
     pub(crate) fn new(conn: Closable<P>, hold: Hold) -> Self {
         Self { conn: Some(conn), hold, runtime: runtime::Handle::try_current().ok(), closing: None }
     }
@@ -159,7 +159,7 @@ impl<P: Connection> CloseOnDrop<P> {
 
 const ARMED: &str = "armed until it is disarmed, which consumes it";
 
-impl<P: Connection> Drop for CloseOnDrop<P> {
+impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
     fn drop(&mut self) {
         if let Some(mut conn) = self.conn.take() {
             // The pool may have to replace it.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    cancel::{AnyOwnedConnection, CloseOnDrop, Connection, finished, poison_on_drop},
+    cancel::{AnyOwnedConnection, AsyncAccess, CloseOnDrop, finished, poison_on_drop},
     work::{AsyncWork, caught},
 };
 #[cfg(feature = "job")]
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished.
-pub(crate) struct HeldLock<P: Connection> {
+pub(crate) struct HeldLock<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
@@ -37,13 +37,13 @@ pub(crate) struct Finished<P, T> {
 }
 
 /// A section that did not begin.
-pub(crate) struct AcquireFailure<P: Connection> {
+pub(crate) struct AcquireFailure<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     error: NamedLockError,
 }
 
 /// Acquires the locks.
-pub(crate) async fn begin<P: Connection>(
+pub(crate) async fn begin<P: AsyncAccess>(
     conn: P,
     names: Names,
     request: Request,
@@ -51,7 +51,7 @@ pub(crate) async fn begin<P: Connection>(
     begin_on(CloseOnDrop::new(Closable::new(conn), Hold::new(names)), request).await
 }
 
-pub(crate) async fn begin_on<P: Connection>(
+pub(crate) async fn begin_on<P: AsyncAccess>(
     mut armed: CloseOnDrop<P>,
     request: Request,
 ) -> Result<HeldLock<P>, AcquireFailure<P>> {
@@ -65,7 +65,7 @@ pub(crate) async fn begin_on<P: Connection>(
     Ok(HeldLock { armed, waited, granted: Instant::now() })
 }
 
-impl<P: Connection> AcquireFailure<P> {
+impl<P: AsyncAccess> AcquireFailure<P> {
     pub(crate) fn is_broken(&self) -> bool {
         matches!(self.error, NamedLockError::Broken { .. })
     }
@@ -84,7 +84,7 @@ impl<P: Connection> AcquireFailure<P> {
     }
 }
 
-impl<P: Connection> HeldLock<P> {
+impl<P: AsyncAccess> HeldLock<P> {
     pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
     where
         T: Send,

@@ -2,9 +2,9 @@
 
 pub mod cut;
 mod lock;
+mod observer;
 mod section;
 pub mod source;
-mod witness;
 pub mod work;
 
 use std::{
@@ -30,9 +30,9 @@ use tokio::{
 use self::{
     cut::Cut,
     lock::Lock,
+    observer::{Dropped, Observer},
     section::{Ended, Section, assert_unharmed, random_timeout},
     source::{Plain, Source},
-    witness::{Dropped, Witness},
     work::{Work, assert_responses},
 };
 
@@ -112,7 +112,7 @@ impl<S: Source> Storm<S> {
         }
         let locks = own.iter().map(|lock| &**lock).chain(&self.shared);
         let names = locks.flat_map(|lock| [lock.name.clone(), lock.inner.clone()]).collect();
-        let witness = Witness::start(names, self.dropped.clone());
+        let observer = Observer::start(names, self.dropped.clone());
         let tasks: Vec<_> = own.into_iter().map(|own| tokio::spawn(self.clone().take_part(own))).collect();
         for task in tasks {
             task.await.unwrap();
@@ -121,7 +121,7 @@ impl<S: Source> Storm<S> {
         for _ in 0..CONNECTIONS {
             all.push(self.check_out().await);
         }
-        spawn_blocking(|| witness.finish()).await.unwrap()
+        spawn_blocking(|| observer.finish()).await.unwrap()
     }
 }
 

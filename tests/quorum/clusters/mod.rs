@@ -20,7 +20,7 @@ use testkit::{
     world::{Manager, fresh, number, wait_until},
 };
 
-use crate::stage::*;
+use crate::fixture::*;
 
 type Conn = PooledConnection<Manager>;
 type Outcome<T = ()> = Result<T, QuorumError>;

@@ -19,7 +19,7 @@ use testkit::{
 };
 
 use super::history::{Event, Log, Nanos, Outcome, SectionId, Thread, now};
-use crate::stage::{TestQuorum, nodes_of};
+use crate::fixture::{TestQuorum, nodes_of};
 
 /// What all contenders have in common.
 #[derive(Debug, Clone)]

@@ -21,7 +21,7 @@ use super::{
     contender::{Contender, IDLE_LIMIT, Plan, Scene},
     history::{Event, Log, Outcome, Scratch, Tail, Thread, now, sections},
 };
-use crate::stage::{TestQuorum, holders, servers, urls};
+use crate::fixture::{TestQuorum, holders, servers, urls};
 
 const THREADS: u32 = 4;
 const PROCESSES: u32 = 3;

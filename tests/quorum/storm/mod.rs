@@ -7,9 +7,9 @@ mod checker;
 mod checker_tests;
 mod contender;
 mod crew;
+mod fault_injector;
 mod history;
 mod report;
-mod tormentor;
 mod watch;
 
 use std::{
@@ -27,12 +27,12 @@ use self::{
     checker::{Bounds, Violation, check},
     contender::{IDLE_LIMIT, Scene},
     crew::Crew,
+    fault_injector::FaultInjector,
     history::{Event, Log, Outcome, Scratch, SectionId, Thread, now},
     report::Report,
-    tormentor::Tormentor,
     watch::Watch,
 };
-use crate::stage::*;
+use crate::fixture::*;
 
 /// Less than servers are stopped for.
 const WITHIN: Duration = Duration::from_millis(300);
@@ -84,19 +84,19 @@ fn storm(ok: usize) -> Report {
     let servers = Arc::new(servers.map(Mutex::new));
     let (crew, start) = (Arc::new(Crew::start(&scene)), Instant::now());
     let mut watch = Watch::of(&scene.history);
-    let mut tormentor = Tormentor::new(servers.clone(), scene.urls.clone(), scene.name.clone(), crew.clone());
+    let mut fault_injector = FaultInjector::new(servers.clone(), scene.urls.clone(), scene.name.clone(), crew.clone());
     let mut shown = 0;
-    while watch.ok < ok || (watch.ok < 100 * ok && (watch.lost == 0 || !tormentor.has_done_each())) {
+    while watch.ok < ok || (watch.ok < 100 * ok && (watch.lost == 0 || !fault_injector.has_done_each())) {
         sleep(PACE.mul_f64(2.0 * fastrand::f64()));
-        tormentor.interrupt();
+        fault_injector.interrupt();
         watch.look();
         if watch.ok >= shown + 1_000 {
             shown = watch.ok;
             println!("{shown} Ok after {:.0?}", start.elapsed());
         }
     }
-    let was_a_storm = watch.lost > 0 && tormentor.has_done_each();
-    let (time, faults) = (start.elapsed(), tormentor.finish());
+    let was_a_storm = watch.lost > 0 && fault_injector.has_done_each();
+    let (time, faults) = (start.elapsed(), fault_injector.finish());
     crew.stop();
     while !crew.has_stopped() {
         sleep(WITHIN);

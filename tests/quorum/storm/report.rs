@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use super::{
     checker::Verdict,
+    fault_injector::Fault,
     history::{Outcome, Section},
-    tormentor::Fault,
 };
 
 pub struct Report {

@@ -22,9 +22,9 @@ use super::{
     pools::until_responded,
 };
 use crate::{
+    held_locks,
     history::{GivenUp, Outcome, Report},
     locking::{Order, Verdict, WorkError, of_section, of_transaction, told_by},
-    look,
     message::Message,
     performer::{Chosen, Performer},
     subject::all_locks,
@@ -66,7 +66,7 @@ impl TaskPerformer<'_> {
         };
         let lock = NamedLock::from(order.lock().expect("valid names"));
         let mut conn = (!manner.in_turn).then(|| self.check_out(locks.pool()));
-        let known = conn.as_mut().and_then(|conn| self.runtime.block_on(self.look_at(conn, &[])));
+        let known = conn.as_mut().and_then(|conn| self.runtime.block_on(self.check_held_locks(conn, &[])));
         let seen = Seen { begun: Instant::now(), waited: OnceLock::new(), connection: OnceLock::new() };
         known.into_iter().for_each(|id| seen.connection.set(id).expect("it is new"));
         let section: Section<'_, Told> = match (conn.as_mut(), manner.guard) {
@@ -109,8 +109,12 @@ impl TaskPerformer<'_> {
         self.runtime.block_on(pool.get()).unwrap_or_else(|error| panic!("no connection: {error}"))
     }
 
-    async fn look_at<C: NamedLockConnection>(self, conn: &mut C, kinds: &[&str]) -> Option<u64> {
-        look::judge(until_responded!(sql_query(look::query()).get_result(conn).await), kinds, self.performer)
+    async fn check_held_locks<C: NamedLockConnection>(self, conn: &mut C, kinds: &[&str]) -> Option<u64> {
+        held_locks::judge(
+            until_responded!(sql_query(held_locks::query()).get_result(conn).await),
+            kinds,
+            self.performer,
+        )
     }
 
     async fn on_borrowed<C: NamedLockConnection>(self, conn: &mut C, lock: &NamedLock, seen: &Seen) -> Told {
@@ -160,7 +164,7 @@ impl TaskPerformer<'_> {
         let (shares, counters) = (plan.subject.shares(), plan.subject.counters());
         seen.waited.get_or_init(|| seen.begun.elapsed());
         if self.manner.in_turn {
-            let connection = self.look_at(conn, &plan.subject.kinds()).await;
+            let connection = self.check_held_locks(conn, &plan.subject.kinds()).await;
             connection.into_iter().for_each(|id| seen.connection.set(id).expect("it is new"));
         }
         let section = self.performer.section_id(plan.number).0;
@@ -215,7 +219,7 @@ impl TaskPerformer<'_> {
     /// `None` if the one that looks was interrupted.
     fn holds_any(self, looks: &mut Option<MysqlConnection>, connection: u64) -> Option<bool> {
         let mut conn = looks.take().or_else(|| MysqlConnection::establish(self.url).ok())?;
-        let held = look::holds_any(&mut conn, connection, all_locks()).ok()?;
+        let held = held_locks::holds_any(&mut conn, connection, all_locks()).ok()?;
         *looks = Some(conn);
         Some(held)
     }

@@ -1,4 +1,4 @@
-//! Async pools, whose connections have a witness each, and that close none that is healthy by themselves.
+//! Async pools, whose connections have an observer each, and that close none that is healthy by themselves.
 
 use diesel::{
     ConnectionError, ConnectionResult, QueryResult,
@@ -14,7 +14,7 @@ use diesel_async::{
 use crate::{
     manager::PING,
     message::Message,
-    witness::Witness,
+    observer::Observer,
     worker::{HANGS, Orders},
 };
 
@@ -72,7 +72,7 @@ async fn try_connect(url: &str) -> ConnectionResult<AsyncMysqlConnection> {
     let session = sql_query("SELECT CONNECTION_ID() AS id").get_result::<Session>(&mut conn).await;
     let Session { id } = session.map_err(ConnectionError::CouldntSetupConfiguration)?;
     Message::Opened(id).send();
-    conn.set_instrumentation(Witness::new(id, url));
+    conn.set_instrumentation(Observer::new(id, url));
     Ok(conn)
 }
 

@@ -1,6 +1,6 @@
 //! `top`.
 
-mod lookout;
+mod poller;
 mod screen;
 mod terminal;
 
@@ -21,8 +21,8 @@ pub async fn top(server: &Server) -> Result<u8, Failure> {
     let address = server.address()?;
     // What goes wrong at the start is told without a screen.
     let conn = address.connect().await?;
-    let mut screen = Screen::of(lookout::look(conn).await?.0);
-    let mut views = lookout::watch(address);
+    let mut screen = Screen::of(poller::poll(conn).await?.0);
+    let mut views = poller::watch(address);
     let failed = |error| Failure::unavailable(format!("the terminal can't be used: {error}"));
     let mut terminal = Terminal::enter().map_err(failed)?;
     let mut inputs = terminal::inputs().map_err(failed)?;

@@ -4,7 +4,7 @@ use crossterm::event::KeyCode;
 use diesel_named_lock::operator::GroupedLocks;
 use unicode_width::UnicodeWidthChar;
 
-use super::lookout::View;
+use super::poller::View;
 use crate::{
     lock_rows::{HEADER, is_of_holder, merged, rows, waiting},
     output::one_line,
@@ -17,7 +17,7 @@ pub struct Screen {
     rows: Vec<[String; 7]>,
     summary: String,
     /// Why what is shown is old.
-    trouble: Option<String>,
+    error: Option<String>,
     /// How many rows are above the first that is shown.
     above: usize,
     /// How many rows there is room for.
@@ -33,7 +33,7 @@ pub struct Line {
 
 impl Screen {
     pub fn of(seen: GroupedLocks) -> Self {
-        let mut screen = Self { rows: Vec::new(), summary: String::new(), trouble: None, above: 0, room: 1 };
+        let mut screen = Self { rows: Vec::new(), summary: String::new(), error: None, above: 0, room: 1 };
         screen.show(Ok(seen));
         screen
     }
@@ -47,9 +47,9 @@ impl Screen {
                 let waiting = seen.unassigned_waiters.len() + of_locks + of_families;
                 self.summary = format!("named locks: {locks}, waiting sessions: {waiting}");
                 self.rows = rows(&seen);
-                self.trouble = None;
+                self.error = None;
             }
-            Err(why) => self.trouble = Some(one_line(&why)),
+            Err(why) => self.error = Some(one_line(&why)),
         }
     }
 
@@ -78,7 +78,7 @@ impl Screen {
         let shown = self.rows.iter().skip(self.above).take(self.room);
         let below = self.rows.len() - self.above - shown.len();
 
-        let top = self.trouble.as_ref().map_or_else(|| self.summary.clone(), |why| format!("NOT UP TO DATE: {why}"));
+        let top = self.error.as_ref().map_or_else(|| self.summary.clone(), |why| format!("NOT UP TO DATE: {why}"));
         let mut bottom = vec!["q quits".to_owned()];
         bottom.extend((self.above > 0).then(|| format!("{} above", self.above)));
         bottom.extend((below > 0).then(|| format!("{below} more")));

@@ -1,7 +1,7 @@
 //! What each fault changes, and what a session leaves behind.
 
 use crate::{
-    client::{End, Pending, Session, Stage},
+    client::{End, Fixture, Pending, Session},
     quorum::protocol::Order,
     scenario::{Client, Flaw, Scenario, Server},
     server::{Host, Owner},
@@ -31,7 +31,7 @@ impl State {
         for node in self.clients[client].nodes() {
             self.give_up(client, node);
         }
-        self.end(scenario, client, Stage::Ended(End::Died));
+        self.end(scenario, client, Fixture::Ended(End::Died));
     }
 
     /// The client doesn't know what becomes of the session, of its lock, or of the order that was on its way.

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use crate::{
-    client::{End, Link, Pending, Process, Session, Stage},
+    client::{End, Fixture, Link, Pending, Process, Session},
     quorum::protocol::Order,
     scenario::{Client, Fault, Scenario},
     server::Owner,
@@ -100,7 +100,7 @@ impl Scenario {
         ];
         if self.faults > 1 {
             sights.push(Claim::sometimes("a client pauses", |_, state| {
-                any(state, |client| client.stage == Stage::Paused)
+                any(state, |client| client.fixture == Fixture::Paused)
             }));
             sights.push(Claim::sometimes("sections overlap", |_, state| any(state, |client| client.overlapped != 0)));
         }
@@ -139,7 +139,7 @@ fn any(state: &State, what: impl Fn(&Process) -> bool) -> bool {
 }
 
 fn ended(state: &State, end: End) -> bool {
-    any(state, |client| client.stage == Stage::Ended(end))
+    any(state, |client| client.fixture == Fixture::Ended(end))
 }
 
 fn all_ok(_: &Scenario, state: &State) -> bool {
@@ -147,7 +147,7 @@ fn all_ok(_: &Scenario, state: &State) -> bool {
 }
 
 fn is_ok(client: &Process) -> bool {
-    client.stage == Stage::Ended(End::Ok)
+    client.fixture == Fixture::Ended(End::Ok)
 }
 
 /// Said once more, so that a mistake in the crate's own rules is found, too.
@@ -163,7 +163,7 @@ fn ends_without_a_node(client: &Process) -> bool {
 fn works_with_required(scenario: &Scenario, client: &Process) -> bool {
     let is_alive = |node: usize| matches!(client.links[node].session, Session::Alive(_));
     let is_member = |node: &usize| client.held().contains(*node);
-    client.stage == Stage::Working && scenario.required.filter(is_member).is_some_and(is_alive)
+    client.fixture == Fixture::Working && scenario.required.filter(is_member).is_some_and(is_alive)
 }
 
 fn is_clean(state: &State, client: Client) -> bool {
@@ -178,7 +178,7 @@ fn owns_held(state: &State, client: Client) -> bool {
     let is_settled = |node: &usize| matches!(process.links[*node].order, Pending::Nothing | Pending::Holds(_));
     process.nodes().filter(|node| held.contains(*node)).filter(is_settled).all(|node| {
         match process.links[node].session {
-            Session::None => process.stage != Stage::Working,
+            Session::None => process.fixture != Fixture::Working,
             Session::Alive(_) => state.owns(client, node),
             Session::Dead => true,
         }
@@ -207,7 +207,7 @@ fn is_in_deadlock(state: &State, client: Client) -> bool {
 /// Releases some of what it holds, before it has worked.
 fn backs_off(client: &Process) -> bool {
     let releases = client.links.iter().any(|link| link.order == Pending::Order(Order::Release));
-    client.stage == Stage::Acquiring && releases && !(client.protocol.held() - client.protocol.asked()).is_empty()
+    client.fixture == Fixture::Acquiring && releases && !(client.protocol.held() - client.protocol.asked()).is_empty()
 }
 
 fn waits_holding(client: &Process) -> bool {
@@ -218,5 +218,5 @@ fn waits_holding(client: &Process) -> bool {
 fn hurries(client: &Process) -> bool {
     let asked = client.protocol.asked();
     let asks_first = client.protocol.held().lowest().is_some_and(|first| asked.contains(first));
-    client.stage == Stage::Releasing && asked.len() > 1 && asks_first
+    client.fixture == Fixture::Releasing && asked.len() > 1 && asks_first
 }

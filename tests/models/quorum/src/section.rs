@@ -1,7 +1,7 @@
 //! The section: from the grant to the release.
 
 use crate::{
-    client::{Pending, Session, Stage, Tick},
+    client::{Fixture, Pending, Session, Tick},
     quorum::{
         membership::Membership,
         node_set::NodeSet,
@@ -15,7 +15,7 @@ impl State {
     /// The closure begins. The nodes whose sessions were lost before are no members.
     pub fn work(&mut self, scenario: &Scenario, client: Client) {
         for other in 0..self.clients.len() {
-            if self.clients[other].stage == Stage::Working {
+            if self.clients[other].fixture == Fixture::Working {
                 self.clients[other].overlapped |= 1 << client;
                 self.clients[client].overlapped |= 1 << other;
             }
@@ -24,7 +24,7 @@ impl State {
         let held = process.protocol.held();
         let members: NodeSet = held.iter().filter(|node| process.links[*node].session != Session::None).collect();
         process.membership = Some(Membership::new(scenario.rules(client), members));
-        process.stage = Stage::Working;
+        process.fixture = Fixture::Working;
         for (node, link) in process.links.iter_mut().enumerate() {
             if !held.contains(node) {
                 link.session = Session::None;
@@ -105,7 +105,7 @@ impl State {
             }
         }
         let process = &mut self.clients[client];
-        (process.stage, process.membership, process.clock) = (Stage::Releasing, None, 0);
+        (process.fixture, process.membership, process.clock) = (Fixture::Releasing, None, 0);
         let step = process.protocol.finish(members, to_roll_back);
         self.follow(scenario, client, step);
     }

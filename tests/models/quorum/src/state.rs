@@ -1,7 +1,7 @@
 //! A moment of a run: the servers, the clients, and what the claims need to remember.
 
 use crate::{
-    client::{Link, Pending, Process, Session, Stage},
+    client::{Fixture, Link, Pending, Process, Session},
     scenario::{Client, Fault, Flaw, Scenario, Server},
     server::{Host, Owner},
 };
@@ -47,7 +47,7 @@ impl State {
 
     /// Makes states equal whose difference doesn't matter.
     pub fn normalise(&mut self, scenario: &Scenario) {
-        let may_join = |client: &Process| self.joins_left > 0 && client.stage != Stage::Releasing;
+        let may_join = |client: &Process| self.joins_left > 0 && client.fixture != Fixture::Releasing;
         if !self.clients.iter().any(|client| !client.is_settled() && (client.may_connect() || may_join(client))) {
             self.hosts.iter_mut().for_each(|host| host.is_down = false);
         }
@@ -90,10 +90,10 @@ impl State {
     }
 
     /// Clients that differ have different keys, nearly always. If not, they stay as they are.
-    fn key(&self, client: Client) -> (Stage, u8, u64) {
+    fn key(&self, client: Client) -> (Fixture, u8, u64) {
         let process = &self.clients[client];
         let held = process.held();
         let add = |code, (node, link): (usize, &Link)| code << 9 | link.code() << 1 | u64::from(held.contains(node));
-        (process.stage, process.attempts_left, process.links.iter().enumerate().fold(0, add))
+        (process.fixture, process.attempts_left, process.links.iter().enumerate().fold(0, add))
     }
 }

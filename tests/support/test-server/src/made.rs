@@ -48,13 +48,13 @@ mod tests {
 
     use super::*;
 
-    struct Stage {
+    struct Fixture {
         folder: tempfile::TempDir,
     }
 
-    impl Stage {
-        fn new() -> Stage {
-            Stage { folder: tempfile::tempdir().unwrap() }
+    impl Fixture {
+        fn new() -> Fixture {
+            Fixture { folder: tempfile::tempdir().unwrap() }
         }
 
         fn path(&self, name: &str) -> PathBuf {
@@ -81,27 +81,27 @@ mod tests {
 
     #[test]
     fn a_folder_is_made_once_and_copied_without_the_servers_name() {
-        let stage = Stage::new();
-        assert!(stage.fills("first", INIT));
-        assert!(stage.fills("second", "exit 1"));
-        assert_eq!(stage.entries("first"), ["auto.cnf", "ibdata1"]);
-        assert_eq!(stage.entries("second"), ["ibdata1"]);
-        assert_eq!(stage.entries(""), ["first", "kept", "second"], "nothing else stays");
+        let fixture = Fixture::new();
+        assert!(fixture.fills("first", INIT));
+        assert!(fixture.fills("second", "exit 1"));
+        assert_eq!(fixture.entries("first"), ["auto.cnf", "ibdata1"]);
+        assert_eq!(fixture.entries("second"), ["ibdata1"]);
+        assert_eq!(fixture.entries(""), ["first", "kept", "second"], "nothing else stays");
     }
 
     #[test]
     fn a_folder_that_cannot_be_made_is_not_kept() {
-        let stage = Stage::new();
-        assert!(!stage.fills("first", r#"mkdir "$0"; exit 1"#));
-        assert!(stage.fills("second", INIT));
-        assert_eq!(stage.entries("second"), ["auto.cnf", "ibdata1"]);
+        let fixture = Fixture::new();
+        assert!(!fixture.fills("first", r#"mkdir "$0"; exit 1"#));
+        assert!(fixture.fills("second", INIT));
+        assert_eq!(fixture.entries("second"), ["auto.cnf", "ibdata1"]);
     }
 
     #[test]
     fn a_copy_that_cannot_be_kept_is_no_failure() {
-        let stage = Stage::new();
-        fs::write(stage.path("kept"), "in the way").unwrap();
-        assert!(stage.fills("first", INIT));
-        assert_eq!(stage.entries(""), ["first", "kept"]);
+        let fixture = Fixture::new();
+        fs::write(fixture.path("kept"), "in the way").unwrap();
+        assert!(fixture.fills("first", INIT));
+        assert_eq!(fixture.entries(""), ["first", "kept"]);
     }
 }

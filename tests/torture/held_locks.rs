@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[derive(QueryableByName)]
-pub struct Look {
+pub struct HeldLocks {
     #[diesel(sql_type = Unsigned<BigInt>)]
     pub id: u64,
     /// Names, with a comma after each.
@@ -28,7 +28,7 @@ pub struct Look {
 
 /// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be queried. The section
 /// will notice.
-pub fn look_at(conn: &mut Conn, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
+pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
     judge(until_responded(|| sql_query(query()).get_result(conn)), kinds, performer)
 }
 
@@ -37,7 +37,7 @@ pub fn query() -> String {
     format!("SELECT CONNECTION_ID() AS id, CONCAT({}) AS held", held.collect::<Vec<_>>().join(", "))
 }
 
-pub fn judge(look: QueryResult<Look>, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
+pub fn judge(look: QueryResult<HeldLocks>, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
     let look = look.ok()?;
     if let Some(leak) = leak(&look, kinds) {
         let Performer { process, life, .. } = performer;
@@ -48,7 +48,7 @@ pub fn judge(look: QueryResult<Look>, kinds: &[&str], performer: Performer<'_>) 
 }
 
 /// If the session holds anything else than it should.
-pub fn leak(Look { id, held }: &Look, kinds: &[&str]) -> Option<Violation> {
+pub fn leak(HeldLocks { id, held }: &HeldLocks, kinds: &[&str]) -> Option<Violation> {
     let mut found: Vec<_> = held.split_terminator(',').map(kind).collect();
     found.sort_unstable();
     let what = format!("connection {id} came to a section with `{held}` instead of `{}`", kinds.join(","));

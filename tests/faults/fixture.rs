@@ -1,4 +1,4 @@
-//! Where a scenario plays: a server, a lock, pools, somebody who looks on, and somebody who is not to be harmed.
+//! What a scenario needs: a server, a lock, pools, an observer, and a session that must not be harmed.
 
 use std::{
     sync::{
@@ -35,7 +35,7 @@ pub type Work = Result<(), NamedLockError>;
 /// The work of a section, with a value that must not get lost.
 type Valued<'w, C> = Box<dyn FnOnce(&mut C) -> Result<u32, NamedLockError> + 'w>;
 
-pub struct Stage {
+pub struct Fixture {
     pub server: Arc<Server>,
     /// The name of the lock.
     pub name: String,
@@ -64,13 +64,13 @@ pub struct Rival {
     pub id: u64,
 }
 
-impl Stage {
+impl Fixture {
     pub fn on(server: Arc<Server>, kind: Kind) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let open = || connect(server.url());
         Self {
-            name: format!("stage_{number}"),
+            name: format!("fixture_{number}"),
             kind,
             control: Mutex::new(open()),
             successor: Mutex::new(open()),

@@ -14,7 +14,7 @@ use test_server::Server;
 use testkit::backend::DbConnection;
 
 use super::crew::Crew;
-use crate::stage::*;
+use crate::fixture::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
@@ -60,7 +60,7 @@ enum Aim {
     Any,
 }
 
-pub struct Tormentor {
+pub struct FaultInjector {
     /// Each is locked for as long as it is down or stopped.
     servers: Arc<[Mutex<Server>; 3]>,
     urls: [String; 3],
@@ -73,7 +73,7 @@ pub struct Tormentor {
     hands: Vec<JoinHandle<()>>,
 }
 
-impl Tormentor {
+impl FaultInjector {
     pub fn new(servers: Arc<[Mutex<Server>; 3]>, urls: [String; 3], name: String, crew: Arc<Crew>) -> Self {
         let done = ROUND.iter().map(|(fault, _)| (*fault, 0)).collect();
         Self { servers, urls, name, crew, planned: Vec::new(), done, hands: Vec::new() }

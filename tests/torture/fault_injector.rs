@@ -1,4 +1,4 @@
-//! Does harm, as the schedule says.
+//! Injects the faults of the schedule.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -27,7 +27,7 @@ const DROPS: usize = 100;
 /// Until others wait for a lock.
 const QUEUE: Duration = Duration::from_millis(3);
 
-pub struct Tormentor {
+pub struct FaultInjector {
     /// The only session on this server that is nobody's victim.
     pub conn: MysqlConnection,
     server: u32,
@@ -46,7 +46,7 @@ struct Session {
     id: Option<u64>,
 }
 
-impl Tormentor {
+impl FaultInjector {
     pub fn new(conn: MysqlConnection, server: u32) -> Self {
         Self { conn, server, done: BTreeMap::new(), interrupted: HashSet::new(), ended: HashSet::new(), kills: 0 }
     }

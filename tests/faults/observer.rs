@@ -12,8 +12,8 @@ use diesel::{
 use testkit::backend::DbConnection;
 
 use crate::{
+    fixture::{Checkout, Fixture},
     sql::{holder, id},
-    stage::{Checkout, Stage},
 };
 
 /// How many statements about locks have failed in a session, and after how many of these it held the lock.
@@ -24,7 +24,7 @@ pub struct Failures {
 }
 
 /// A hook that asks from a session of its own.
-struct Witness {
+struct Observer {
     conn: DbConnection,
     name: String,
     of: u64,
@@ -33,9 +33,9 @@ struct Witness {
 
 impl Failures {
     /// Counts those of this connection, too.
-    pub fn watch(&self, conn: &mut Checkout, stage: &Stage) {
-        let (name, of, failures) = (stage.name.clone(), id(conn), self.clone());
-        conn.set_instrumentation(Witness { conn: stage.connect(), name, of, failures });
+    pub fn watch(&self, conn: &mut Checkout, fixture: &Fixture) {
+        let (name, of, failures) = (fixture.name.clone(), id(conn), self.clone());
+        conn.set_instrumentation(Observer { conn: fixture.connect(), name, of, failures });
     }
 
     pub fn all(&self) -> u32 {
@@ -47,7 +47,7 @@ impl Failures {
     }
 }
 
-impl Instrumentation for Witness {
+impl Instrumentation for Observer {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         let InstrumentationEvent::FinishQuery { error: Some(_), query, .. } = event else { return };
         if !query.to_string().contains("_LOCK(") {

@@ -1,4 +1,4 @@
-//! Looks at the server's locks, again and again.
+//! Polls the server's locks.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 /// The locks, or why they can't be seen at the moment.
 pub type View = Result<GroupedLocks, String>;
 
-pub async fn look(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, AsyncMysqlConnection), Failure> {
+pub async fn poll(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, AsyncMysqlConnection), Failure> {
     let seen = named_locks(&mut conn).await.map_err(Failure::unavailable)?;
     Ok((seen.grouped(), conn))
 }
@@ -27,14 +27,14 @@ pub fn watch(address: Address) -> Receiver<View> {
     tokio::spawn(async move {
         let mut kept = None;
         loop {
-            let looked = async {
+            let polled = async {
                 let conn = match kept.take() {
                     Some(conn) => conn,
                     None => address.connect().await?,
                 };
-                look(conn).await
+                poll(conn).await
             };
-            let view = match looked.await {
+            let view = match polled.await {
                 Ok((seen, conn)) => {
                     kept = Some(conn);
                     Ok(seen)

@@ -10,8 +10,8 @@ use diesel::{
 use libtest_mimic::Trial;
 
 use crate::{
+    held_locks::holds_any,
     history::{Closed, GivenUp, Killed},
-    look::holds_any,
     manager::{PING, until_responded},
     message::Message,
     subject::all_locks,
@@ -34,7 +34,7 @@ const CLOSE: &str = ":close_connection";
 /// So many characters of each: those about an exclusive lock have many names.
 const LENGTH: usize = 2_000;
 
-pub struct Witness {
+pub struct Observer {
     connection: u64,
     url: String,
     sent: VecDeque<Sent>,
@@ -79,7 +79,7 @@ impl What {
     }
 }
 
-impl Witness {
+impl Observer {
     pub fn new(connection: u64, url: &str) -> Self {
         Self { connection, url: url.to_owned(), sent: VecDeque::with_capacity(MEMORY), killed: false }
     }
@@ -132,7 +132,7 @@ impl Witness {
     fn holds(&self, get_lock: &str) -> bool {
         let is_asked_for =
             |name: &&str| get_lock.contains(*name) || get_lock.contains(&format!("{:?}", name.as_bytes()));
-        // On a connection of its own each time, which the tormentor may interrupt, too.
+        // On a connection of its own each time, which the fault injector may interrupt, too.
         let held = until_responded(|| {
             let broken = |error: ConnectionError| Error::QueryBuilderError(error.into());
             let mut conn = MysqlConnection::establish(&self.url).map_err(broken)?;
@@ -154,7 +154,7 @@ impl Witness {
 }
 
 /// A connection that was owned is closed.
-impl Drop for Witness {
+impl Drop for Observer {
     fn drop(&mut self) {
         let connection = self.connection;
         if give_up(connection) {
@@ -168,7 +168,7 @@ impl Drop for Witness {
     }
 }
 
-impl Instrumentation for Witness {
+impl Instrumentation for Observer {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         match event {
             // The probe of the statement cache follows any failure, and says nothing about it.
@@ -194,7 +194,7 @@ impl Instrumentation for Witness {
 
 /// A check-out that ends between two attempts of the pool's test ends in that test, too.
 pub fn trial() -> Trial {
-    Trial::test("witness_on_check_outs_that_end_in_the_test_of_their_connection", || {
+    Trial::test("observer_on_check_outs_that_end_in_the_test_of_their_connection", || {
         let interrupted = Error::QueryBuilderError("interrupted".into());
         let begun: &[Option<Option<&Error>>] = &[None];
         for (sent, is_tested) in [
@@ -205,12 +205,12 @@ pub fn trial() -> Trial {
             (&[Some(Some(&interrupted)), Some(None)], false),
         ] {
             // Not dropped: it would tell that its connection is closed.
-            let mut witness = ManuallyDrop::new(Witness::new(0, ""));
+            let mut observer = ManuallyDrop::new(Observer::new(0, ""));
             for finished in sent {
-                witness.sent(format!("{PING} -- binds: []"));
-                finished.iter().for_each(|error| witness.finished(*error));
+                observer.sent(format!("{PING} -- binds: []"));
+                finished.iter().for_each(|error| observer.finished(*error));
             }
-            if witness.is_tested() != is_tested {
+            if observer.is_tested() != is_tested {
                 return Err(format!("{sent:?}").into());
             }
         }

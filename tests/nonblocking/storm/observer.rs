@@ -45,14 +45,14 @@ impl Dropped {
     }
 }
 
-pub struct Witness {
+pub struct Observer {
     stop: Arc<AtomicBool>,
     names: Vec<String>,
     dropped: Arc<Dropped>,
     thread: JoinHandle<Duration>,
 }
 
-impl Witness {
+impl Observer {
     pub fn start(names: Vec<String>, dropped: Arc<Dropped>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let thread = thread::spawn({
