@@ -19,7 +19,7 @@ const LAYERS: [&[&str]; 9] = [
     &["lib"],
 ];
 /// An old public path, and the model server of the unit tests.
-const EXCEPTIONS: [&str; 2] = ["deprecated::FenceExt", "driver::script::Scripted"];
+const EXCEPTIONS: [&str; 2] = ["deprecated::FenceExt", "driver::test_doubles::script::Scripted"];
 const SQL: [&str; 9] =
     ["sql_query", "batch_execute", "push_sql", "dsl::sql", "\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"SET ", "\"KILL "];
 

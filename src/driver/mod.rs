@@ -5,8 +5,6 @@ pub(crate) mod blocking;
 pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
-#[cfg(test)]
-pub(crate) mod honest;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;
 pub(crate) mod kind;
@@ -16,9 +14,9 @@ pub(crate) mod out_of_sync;
 #[cfg(feature = "blocking")]
 pub(crate) mod prepared_transaction;
 pub(crate) mod retry;
-#[cfg(test)]
-pub(crate) mod script;
 pub(crate) mod status;
+#[cfg(test)]
+pub(crate) mod test_doubles;
 pub(crate) mod transaction;
 
 use std::time::Duration;

@@ -166,7 +166,7 @@ async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> Qu
 }
 
 #[cfg(test)]
-impl<const RESET: bool> crate::driver::script::Scripted for ReadToken<'_, RESET> {}
+impl<const RESET: bool> crate::driver::test_doubles::script::Scripted for ReadToken<'_, RESET> {}
 
 #[cfg(test)]
-impl crate::driver::script::Scripted for NewestToken<'_> {}
+impl crate::driver::test_doubles::script::Scripted for NewestToken<'_> {}

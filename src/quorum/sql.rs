@@ -65,4 +65,4 @@ impl Statement for ReadServerInfo {
 }
 
 #[cfg(test)]
-impl crate::driver::script::Scripted for ReadServerInfo {}
+impl crate::driver::test_doubles::script::Scripted for ReadServerInfo {}

@@ -22,8 +22,6 @@ mod release;
 mod several;
 mod slots;
 #[cfg(test)]
-mod story;
-#[cfg(test)]
 mod tests;
 mod waiting;
 

@@ -1,18 +1,22 @@
 //! The promise, for every sequence of responses, errors, interruptions of `KILL QUERY`, and panics, up to a depth.
 
 mod slots;
+mod trace;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     time::{Duration, Instant},
 };
 
-use super::{acquire::Request, hold::Hold, kill::kill_own, story::Story};
+use self::trace::Trace;
+use super::{acquire::Request, hold::Hold, kill::kill_own};
 use crate::{
     driver::{
         blocking::ready,
-        honest::WAIT_TIMEOUT,
-        script::{OTHER, OWN, Play, Plays, Said, Script, explore},
+        test_doubles::{
+            model_server::WAIT_TIMEOUT,
+            script::{Exchange, OTHER, OWN, Play, Plays, Script, explore},
+        },
     },
     error::NamedLockError,
     name::{LockName, names::Names, slots::Wanted},
@@ -200,62 +204,74 @@ fn assert_timeouts(play: &Play, context: impl Fn() -> String) {
 }
 
 fn was_killed(play: &Play) -> bool {
-    play.said.contains(&Said::KillOwn)
+    play.exchanges.contains(&Exchange::KillOwn)
 }
 
 /// The lock may be held by another session, which could not be killed. Either the caller was told so, or the server had said
 /// that it granted the lock to that session.
-fn may_be_held_elsewhere(story: &Story<'_>, ended: &Ended) -> bool {
+fn may_be_held_elsewhere(trace: &Trace<'_>, ended: &Ended) -> bool {
     match ended {
         Ended::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),
-        Ended::NotRun(NamedLockError::Broken { .. }) | Ended::Panicked => story.was_granted_elsewhere(),
+        Ended::NotRun(NamedLockError::Broken { .. }) | Ended::Panicked => trace.was_granted_elsewhere(),
         Ended::NotRun(_) => false,
     }
 }
 
 fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
-    let context = || format!("{case:?}, {work:?}: {ended:?}, marked {}\n{:?}", play.is_marked, play.said);
+    let context = || format!("{case:?}, {work:?}: {ended:?}, marked {}\n{:?}", play.is_marked, play.exchanges);
     let is_ok = matches!(ended, Ended::Ran(None));
     for name in case.names {
-        let story = Story { name, said: &play.said };
+        let trace = Trace { name, exchanges: &play.exchanges };
         let is_gone = was_killed(play) || play.server.is_own_session_gone;
-        let killed = play.is_marked && (is_gone || may_be_held_elsewhere(&story, ended));
-        assert!(story.is_known_to_be_free() || killed || story.is_outer(), "`{name}` may leak: {}", context());
+        let killed = play.is_marked && (is_gone || may_be_held_elsewhere(&trace, ended));
+        assert!(trace.is_known_to_be_free() || killed || trace.is_outer(), "`{name}` may leak: {}", context());
         // Not every slot is acquired.
-        let is_in_use = case.slots.is_none() || story.was_granted();
+        let is_in_use = case.slots.is_none() || trace.was_granted();
         assert!(
-            !is_ok || !is_in_use || story.is_confirmed(),
+            !is_ok || !is_in_use || trace.is_confirmed(),
             "Ok without a confirmed release of `{name}`: {}",
             context()
         );
 
         let mut granted = false;
-        for said in play.said.iter().filter(|said| story.is_of(said)) {
+        for exchange in play.exchanges.iter().filter(|exchange| trace.is_of(exchange)) {
             use acquire::Response::{Granted, GrantedUnderPseudoId};
-            granted |= match (story.asked_for(said), said) {
+            granted |= match (trace.asked_for(exchange), exchange) {
                 (Some(response), _) => matches!(response, Some(Granted(_) | GrantedUnderPseudoId)),
                 // What is held after that was not held before.
-                (None, Said::WhoHolds(_, Some(found))) => !found.is_own_session(),
+                (None, Exchange::WhoHolds(_, Some(found))) => !found.is_own_session(),
                 _ => false,
             };
-            assert!(granted || !matches!(said, Said::Release(..)), "released what was never granted: {}", context());
+            assert!(
+                granted || !matches!(exchange, Exchange::Release(..)),
+                "released what was never granted: {}",
+                context()
+            );
         }
     }
     // Timeouts that can't be restored cost the session, after the release.
     assert!(!is_ok || !was_killed(play) || case.idle_limit, "killed, and yet Ok: {}", context());
-    let first = play.said.iter().find(|said| matches!(said, Said::WhoHolds(..)));
-    let is_outer = matches!(first, Some(Said::WhoHolds(_, Some(found))) if found.is_own_session());
+    let first = play.exchanges.iter().find(|exchange| matches!(exchange, Exchange::WhoHolds(..)));
+    let is_outer = matches!(first, Some(Exchange::WhoHolds(_, Some(found))) if found.is_own_session());
     if case.reentrant && is_outer && case.names.len() == 1 {
-        assert!(!play.said.contains(&Said::KillOther), "killed the session of an outer section: {}", context());
+        assert!(
+            !play.exchanges.contains(&Exchange::KillOther),
+            "killed the session of an outer section: {}",
+            context()
+        );
     }
 
     assert_timeouts(play, context);
 
-    let rolled_back = play.said.iter().position(|said| matches!(said, Said::RollBack { succeeded: true }));
+    let rolled_back =
+        play.exchanges.iter().position(|exchange| matches!(exchange, Exchange::RollBack { succeeded: true }));
     if let Ended::Ran(Some(NamedLockError::TransactionLeftOpen { .. })) = ended {
         // A turnstile is released before the closure runs.
         let is_turnstile = |name: &str| case.slots.is_some() && name == case.names[0];
-        let released = play.said.iter().position(|said| matches!(said, Said::Release(name, _) if !is_turnstile(name)));
+        let released = play
+            .exchanges
+            .iter()
+            .position(|exchange| matches!(exchange, Exchange::Release(name, _) if !is_turnstile(name)));
         assert!(rolled_back.is_some() && released.is_none_or(|at| rolled_back < Some(at)), "{}", context());
     }
     if let (Some(Work::LeavesTransactions(_) | Work::FailsToRollBack), Ended::Ran(None)) = (work, ended) {
@@ -307,16 +323,18 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
         |play, case, work, ended| {
             assert_promise(play, case, work, ended);
             // Asking before leaves no doubt.
-            let has_no_response = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
-            let in_doubt = !case.reentrant && play.said.iter().any(has_no_response);
+            let has_no_response =
+                |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
+            let in_doubt = !case.reentrant && play.exchanges.iter().any(has_no_response);
             // A connection that a proxy spreads over two sessions is not healthy.
             let is_spread = case.proxied.is_some() && matches!(ended, Ended::NotRun(NamedLockError::Broken { .. }));
-            assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+            assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
             if let Ended::Ran(error) = ended {
                 // A release that was interrupted may have been the last, so that the next response is "not held".
-                let release_was_interrupted = play.said.iter().any(|said| matches!(said, Said::Release(_, None)));
+                let release_was_interrupted =
+                    play.exchanges.iter().any(|exchange| matches!(exchange, Exchange::Release(_, None)));
                 let is_told = release_was_interrupted || work.is_some_and(|work| work.is_told_by(error.as_ref()));
-                assert!(is_told, "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+                assert!(is_told, "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
             }
             let mut holders: Vec<_> =
                 play.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
@@ -324,11 +342,16 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
                 holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
             }
             // A proxy's second session can't be told from anybody else's, if the server's response is missing.
-            let proxied = Story { name: case.proxied.unwrap_or_default(), said: &play.said };
-            if play.said.iter().any(|said| proxied.asked_for(said) == Some(None)) {
+            let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &play.exchanges };
+            if play.exchanges.iter().any(|exchange| proxied.asked_for(exchange) == Some(None)) {
                 return;
             }
-            assert_eq!(holders, Vec::from_iter(case.held_before()), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+            assert_eq!(
+                holders,
+                Vec::from_iter(case.held_before()),
+                "{case:?}, {work:?}: {ended:?}\n{:?}",
+                play.exchanges
+            );
         },
     );
     assert!(count > 50_000);
@@ -348,7 +371,7 @@ fn the_second_session_of_a_proxy_that_can_not_be_killed_is_reported() {
             play.server.refuses_kills = true;
             let (ended, work) = section(play, case, &case.names(), &[Work::Nothing, Work::Panics]);
             assert_promise(play, case, work, &ended);
-            assert!(play.is_marked && is_told(&ended), "{case:?}: {ended:?}\n{:?}", play.said);
+            assert!(play.is_marked && is_told(&ended), "{case:?}: {ended:?}\n{:?}", play.exchanges);
         });
     };
     use NamedLockError::{Broken, ConnectionSwapped};

@@ -23,7 +23,7 @@ use diesel::{
 use self::backend::{FromRow, NamedLockBackend, Sql};
 pub(crate) use self::bytes::push_bytes;
 #[cfg(test)]
-use crate::driver::script::Scripted;
+use crate::driver::test_doubles::script::Scripted;
 use crate::name::LockName;
 
 /// Only tests construct responses.

@@ -41,9 +41,10 @@ pub(super) fn of_family(count: usize, wanted: Wanted) -> Arc<Slots> {
 
 fn assert_slots(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
     assert_promise(play, case, work, ended);
-    let is_confirmed = |name: &&&str| Story { name, said: &play.said }.is_confirmed();
+    let is_confirmed = |name: &&&str| Trace { name, exchanges: &play.exchanges }.is_confirmed();
     let confirmed = case.names[1..].iter().filter(is_confirmed).count();
-    let asked = play.said.iter().any(|said| matches!(said, Said::GetLock(..) | Said::GetLocks(..)));
+    let asked =
+        play.exchanges.iter().any(|exchange| matches!(exchange, Exchange::GetLock(..) | Exchange::GetLocks(..)));
     let is_enough = match case.slots {
         Some(Wanted::Some(wanted)) => confirmed >= wanted,
         // The outer section has all slots, if the server says so.
@@ -51,7 +52,7 @@ fn assert_slots(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
         _ => confirmed == case.names.len() - 1 && is_confirmed(&&case.names[0]),
     };
     let is_ok = matches!(ended, Ended::Ran(None));
-    assert!(!is_ok || is_enough, "Ok with {confirmed} slots: {case:?}\n{:?}", play.said);
+    assert!(!is_ok || is_enough, "Ok with {confirmed} slots: {case:?}\n{:?}", play.exchanges);
 }
 
 #[test]
@@ -65,8 +66,8 @@ fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_wa
     let case = Case { before: Before::Passing, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };
     let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
         assert_slots(play, case, work, ended);
-        let first_was_interrupted = matches!(play.said.first(), Some(Said::GetLock(_, None)));
-        assert!(first_was_interrupted || !was_killed(play), "{work:?}: {ended:?}\n{:?}", play.said);
+        let first_was_interrupted = matches!(play.exchanges.first(), Some(Exchange::GetLock(_, None)));
+        assert!(first_was_interrupted || !was_killed(play), "{work:?}: {ended:?}\n{:?}", play.exchanges);
     };
     assert!(run_each(&[case], Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
@@ -77,17 +78,18 @@ fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() 
     let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
         assert_slots(play, case, work, ended);
         // The first statement finds out what the session holds already.
-        let first = play.said.iter().find(|said| **said != Said::Else);
-        let first_was_interrupted = matches!(first, Some(Said::GetLock(_, None)));
+        let first = play.exchanges.iter().find(|exchange| **exchange != Exchange::Else);
+        let first_was_interrupted = matches!(first, Some(Exchange::GetLock(_, None)));
         let is_exclusive = case.slots == Some(Wanted::All);
-        let was_interrupted = |said: &Said| matches!(said, Said::GetLock(_, None) | Said::GetLocks(_, None));
-        let in_doubt = first_was_interrupted || is_exclusive && play.said.iter().any(was_interrupted);
-        assert!(in_doubt || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+        let was_interrupted =
+            |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
+        let in_doubt = first_was_interrupted || is_exclusive && play.exchanges.iter().any(was_interrupted);
+        assert!(in_doubt || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
         let mut holders: Vec<_> = play.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
         if was_killed(play) || work == Some(Work::Unlocks) {
             holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
         }
-        assert_eq!(holders, Vec::from_iter(case.held_before()), "{case:?}, {work:?}: {ended:?}\n{:?}", play.said);
+        assert_eq!(holders, Vec::from_iter(case.held_before()), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
     };
     assert!(run_each(&CASES, Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 30_000);
 }

@@ -9,8 +9,8 @@ use diesel::{
     result::{DatabaseErrorKind, Error, QueryResult},
 };
 
-use super::Driver;
 use crate::{
+    driver::Driver,
     session::ConnectionId,
     statement::{
         Statement,
@@ -28,8 +28,8 @@ const NO_PART: &str = "only the statements of sections are played";
 
 /// A statement of a section that can be played. Its responses have the statement's type.
 pub(crate) trait Scripted {
-    /// The response of an honest server.
-    fn honest(&self, _: &mut Server) -> Box<dyn Any> {
+    /// The response of a correct server.
+    fn respond(&self, _: &mut Server) -> Box<dyn Any> {
         unreachable!("{NO_PART}")
     }
 
@@ -38,12 +38,12 @@ pub(crate) trait Scripted {
         unreachable!("{NO_PART}")
     }
 
-    fn said(&self, _: Option<&dyn Any>) -> Vec<Said> {
+    fn exchanges(&self, _: Option<&dyn Any>) -> Vec<Exchange> {
         unreachable!("{NO_PART}")
     }
 }
 
-/// An honest server, as far as sections need it.
+/// A model of a server, as far as sections need it.
 #[derive(Default)]
 pub(crate) struct Server {
     /// The holder of each lock, and how often it holds it.
@@ -70,7 +70,7 @@ impl Server {
 
 /// A statement that was sent, and its response. `None` is an error.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Said {
+pub(crate) enum Exchange {
     GetLock(String, Option<crate::statement::acquire::Response>),
     /// Several at once, and about how many of them the response is.
     GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Response)>),
@@ -85,7 +85,7 @@ pub(crate) enum Said {
     Else,
 }
 
-/// The possible outcomes of a statement, besides the honest response.
+/// The possible outcomes of a statement, besides the correct response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plays {
     /// Any response, an error, the end of the connection, or a panic of a hook.
@@ -99,7 +99,7 @@ pub(crate) struct Play {
     plays: Plays,
     choices: Choices,
     pub(crate) server: Server,
-    pub(crate) said: Vec<Said>,
+    pub(crate) exchanges: Vec<Exchange>,
     pub(crate) depth: u32,
     pub(crate) is_marked: bool,
     is_dead: bool,
@@ -110,7 +110,7 @@ pub(crate) struct Play {
 
 /// The outcome of the current statement.
 enum Fate {
-    Honest,
+    Normal,
     Lie(usize),
     InterruptedBefore,
     InterruptedAfter,
@@ -125,7 +125,7 @@ pub(crate) fn explore(plays: Plays, limit: usize, mut run: impl FnMut(&mut Play)
             plays,
             choices,
             server: Server::default(),
-            said: Vec::new(),
+            exchanges: Vec::new(),
             depth: 0,
             is_marked: false,
             is_dead: false,
@@ -199,11 +199,11 @@ impl Play {
             return Fate::InterruptedBefore;
         }
         match self.plays {
-            Plays::Anything if self.choices.are_made() => Fate::Honest,
+            Plays::Anything if self.choices.are_made() => Fate::Normal,
             Plays::Anything => {
                 let lies = lies();
                 match self.choices.choose(lies + if self.is_silent { 3 } else { 4 }) {
-                    0 => Fate::Honest,
+                    0 => Fate::Normal,
                     1 => Fate::InterruptedBefore,
                     2 => {
                         self.is_dead = true;
@@ -214,7 +214,7 @@ impl Play {
                 }
             }
             Plays::Interrupts { in_a_row } => match self.choices.choose(if self.had_burst { 3 } else { 4 }) {
-                0 => Fate::Honest,
+                0 => Fate::Normal,
                 1 => Fate::InterruptedBefore,
                 2 => Fate::InterruptedAfter,
                 _ => {
@@ -240,15 +240,15 @@ impl Driver<Play> for Script {
         Mariadb: QueryMetadata<S::SqlType>,
     {
         let response = match play.fate(|| statement.lies().len()) {
-            Fate::Honest => Some(statement.honest(&mut play.server)),
+            Fate::Normal => Some(statement.respond(&mut play.server)),
             Fate::Lie(lie) => Some(statement.lies().swap_remove(lie)),
             Fate::InterruptedBefore => None,
             Fate::InterruptedAfter => {
-                statement.honest(&mut play.server);
+                statement.respond(&mut play.server);
                 None
             }
         };
-        play.said.extend(statement.said(response.as_deref()));
+        play.exchanges.extend(statement.exchanges(response.as_deref()));
         let response = response.ok_or_else(interruption)?;
         Ok(*response.downcast().expect("a response to this statement"))
     }
@@ -256,18 +256,18 @@ impl Driver<Play> for Script {
     async fn execute<S: Sql + 'static>(play: &mut Play, statement: S) -> QueryResult<()> {
         let kill = (&statement as &dyn Any).downcast_ref::<Kill>();
         let fate = play.fate(|| 0);
-        play.said.push(if kill.is_some() { Said::KillOther } else { Said::Else });
-        if let (Some(Kill(session)), Fate::Honest | Fate::InterruptedAfter) = (kill, &fate) {
+        play.exchanges.push(if kill.is_some() { Exchange::KillOther } else { Exchange::Else });
+        if let (Some(Kill(session)), Fate::Normal | Fate::InterruptedAfter) = (kill, &fate) {
             if play.server.refuses_kills {
                 return Err(interruption());
             }
             play.server.kill(*session);
         }
         let timeouts = (&statement as &dyn Any).downcast_ref::<SetTimeouts>();
-        if let (Some(SetTimeouts(timeouts)), Fate::Honest | Fate::InterruptedAfter) = (timeouts, &fate) {
+        if let (Some(SetTimeouts(timeouts)), Fate::Normal | Fate::InterruptedAfter) = (timeouts, &fate) {
             play.server.wait_timeout = Some(timeouts.wait);
         }
-        if matches!(fate, Fate::Honest) { Ok(()) } else { Err(interruption()) }
+        if matches!(fate, Fate::Normal) { Ok(()) } else { Err(interruption()) }
     }
 
     async fn rows<Q, R>(_: &mut Play, _: Q) -> QueryResult<Vec<R>>
@@ -286,7 +286,7 @@ impl Driver<Play> for Script {
 
     async fn kill_own(play: &mut Play) -> bool {
         let fate = play.fate(|| 0);
-        play.said.push(Said::KillOwn);
+        play.exchanges.push(Exchange::KillOwn);
         if !matches!(fate, Fate::InterruptedBefore) {
             play.server.kill(OWN);
         }
@@ -294,11 +294,11 @@ impl Driver<Play> for Script {
     }
 
     async fn batch(play: &mut Play, sql: &str) -> QueryResult<()> {
-        let succeeded = matches!(play.fate(|| 0), Fate::Honest);
+        let succeeded = matches!(play.fate(|| 0), Fate::Normal);
         play.server.in_transaction &= !(succeeded && sql == ROLLBACK);
-        play.said.push(match sql {
-            ROLLBACK => Said::RollBack { succeeded },
-            _ => Said::Else,
+        play.exchanges.push(match sql {
+            ROLLBACK => Exchange::RollBack { succeeded },
+            _ => Exchange::Else,
         });
         if succeeded { Ok(()) } else { Err(interruption()) }
     }
@@ -306,8 +306,8 @@ impl Driver<Play> for Script {
     /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be rolled back puts the
     /// manager in error.
     async fn roll_back_innermost(play: &mut Play) -> QueryResult<()> {
-        let succeeded = matches!(play.fate(|| 0), Fate::Honest);
-        play.said.push(Said::RollBack { succeeded });
+        let succeeded = matches!(play.fate(|| 0), Fate::Normal);
+        play.exchanges.push(Exchange::RollBack { succeeded });
         if succeeded || play.depth > 1 {
             play.depth -= 1;
         } else {

@@ -46,26 +46,26 @@ fn taken(others: &[usize]) -> Vec<(Response, ConnectionId)> {
     responses(others).chain([Response::SlotOnly(others[0])]).map(|response| (response, OWN)).chain(elsewhere).collect()
 }
 
-fn each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Said> {
-    names.iter().map(|name| Said::GetLock(name.to_string(), response)).collect()
+fn each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Exchange> {
+    names.iter().map(|name| Exchange::GetLock(name.to_string(), response)).collect()
 }
 
 /// Whatever the session holds afterwards, it did not hold before.
-fn none_held_before(names: &[LockName]) -> impl Iterator<Item = Said> + use<'_> {
+fn none_held_before(names: &[LockName]) -> impl Iterator<Item = Exchange> + use<'_> {
     let free = Some(Holding { own_session: OWN, holder: None, in_transaction: Some(false) });
-    names.iter().map(move |name| Said::WhoHolds(name.to_string(), free))
+    names.iter().map(move |name| Exchange::WhoHolds(name.to_string(), free))
 }
 
-fn said_of_slot(slots: &Slots, slot: usize, session: ConnectionId, is_last: bool) -> Vec<Said> {
-    let granted = Said::GetLock(slots.slots()[slot].to_string(), Some(acquire::Response::Granted(session)));
-    let released = Said::Release(slots.turnstile().to_string(), Some(release::Response::Released));
+fn exchanges_of_slot(slots: &Slots, slot: usize, session: ConnectionId, is_last: bool) -> Vec<Exchange> {
+    let granted = Exchange::GetLock(slots.slots()[slot].to_string(), Some(acquire::Response::Granted(session)));
+    let released = Exchange::Release(slots.turnstile().to_string(), Some(release::Response::Released));
     [granted].into_iter().chain(is_last.then_some(released)).collect()
 }
 
-fn said_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> Vec<Said> {
+fn exchanges_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> Vec<Exchange> {
     use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore, Unclear};
     let Some(Entered { response, session, .. }) = entered else { return each(slots.all(), None) };
-    let at_turnstile = |response| Said::GetLock(slots.turnstile().to_string(), Some(response));
+    let at_turnstile = |response| Exchange::GetLock(slots.turnstile().to_string(), Some(response));
     let acquired = match response {
         Response::SlotOnly(_) | Response::Unclear => return each(slots.all(), Some(Unclear)),
         Response::HeldBefore => return each(slots.all(), Some(HeldBefore(*session))),
@@ -74,25 +74,25 @@ fn said_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> 
         Response::Full => vec![at_turnstile(Granted(*session))],
         Response::Slot(slot) => {
             let passed = [at_turnstile(Granted(*session))];
-            passed.into_iter().chain(said_of_slot(slots, *slot, *session, is_last)).collect()
+            passed.into_iter().chain(exchanges_of_slot(slots, *slot, *session, is_last)).collect()
         }
     };
     none_held_before(slots.all()).chain(acquired).collect()
 }
 
-fn said_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, ConnectionId)>) -> Vec<Said> {
+fn exchanges_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, ConnectionId)>) -> Vec<Exchange> {
     let others: Vec<_> = query.others.iter().map(|&slot| query.slots.slots()[slot].clone()).collect();
     match response {
         None => each(&others, None),
-        Some((Response::Slot(slot), session)) => said_of_slot(query.slots, *slot, *session, query.is_last),
-        Some((Response::SlotOnly(slot), session)) => said_of_slot(query.slots, *slot, *session, false),
+        Some((Response::Slot(slot), session)) => exchanges_of_slot(query.slots, *slot, *session, query.is_last),
+        Some((Response::SlotOnly(slot), session)) => exchanges_of_slot(query.slots, *slot, *session, false),
         Some((Response::Full, _)) => each(&others, Some(acquire::Response::Busy)),
         Some(_) => each(&others, Some(acquire::Response::Unclear)),
     }
 }
 
 /// Those behind the first one are not known.
-fn said_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -> Vec<Said> {
+fn exchanges_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -> Vec<Exchange> {
     let own_session = ConnectionId::from(query.session);
     let known = response.map_or(0, |held| held.map_or(query.names.len(), |held| held + 1));
     let holding = |index| {
@@ -102,11 +102,11 @@ fn said_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -
         })
     };
     let names = query.names[..known].iter().enumerate();
-    names.map(|(index, name)| Said::WhoHolds(name.to_string(), holding(index))).collect()
+    names.map(|(index, name)| Exchange::WhoHolds(name.to_string(), holding(index))).collect()
 }
 
 impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAST> {
-    fn honest(&self, server: &mut Server) -> Box<dyn Any> {
+    fn respond(&self, server: &mut Server) -> Box<dyn Any> {
         Box::new(enter(server, self.0, IS_LAST))
     }
 
@@ -114,8 +114,8 @@ impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAS
         entered(self.0).into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
     }
 
-    fn said(&self, response: Option<&dyn Any>) -> Vec<Said> {
-        said_of_entering(self.0, response.and_then(|response| response.downcast_ref()), IS_LAST)
+    fn exchanges(&self, response: Option<&dyn Any>) -> Vec<Exchange> {
+        exchanges_of_entering(self.0, response.and_then(|response| response.downcast_ref()), IS_LAST)
     }
 }
 
@@ -123,13 +123,13 @@ scripted! {
     TakeSlot<'_>: (self, server, response) => {
             (take_slot(server, self.slots, self.others.iter().copied(), self.is_last), OWN)
         },
-        taken(self.others), said_of_taking(self, response);
+        taken(self.others), exchanges_of_taking(self, response);
     FirstHeld<'_>: (self, server, response) => self.names.iter().position(|name| is_held_by_own(server, name)),
-        vec![None, Some(0)], said_of_first_held(self, response);
+        vec![None, Some(0)], exchanges_of_first_held(self, response);
     IsAnyFree<'_>: (self, server, _response) => {
             self.0.slots().iter().any(|name| !server.holders.contains_key(name.as_str()))
         },
-        vec![true, false], [Said::Else];
+        vec![true, false], [Exchange::Else];
     CountHeld<'_>: (self, server, _response) => (self.names.iter().filter(|name| is_held_by_own(server, name)).count(), OWN),
-        vec![], [Said::Else];
+        vec![], [Exchange::Else];
 }

@@ -1,10 +1,10 @@
-//! How a server that is as it should be responds to each statement of a section, and what else could come.
+//! The correct response to each statement of a section, and the wrong ones that the tests also try.
 
 mod slots;
 
 use std::any::Any;
 
-use super::script::{OTHER, OWN, SECOND, Said, Scripted, Server};
+use super::script::{Exchange, OTHER, OWN, SECOND, Scripted, Server};
 use crate::{
     name::LockName,
     session::ConnectionId,
@@ -68,12 +68,12 @@ const ACQUIRE: [acquire::Response; 6] = [
     acquire::Response::Unclear,
 ];
 
-/// For each statement: what an honest server does, what else could be responded, and what is noted.
+/// For each statement: what a correct server does, the wrong responses, and what the trace records.
 macro_rules! scripted {
-    ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $honest:expr, $lies:expr, $said:expr;)*) => {$(
+    ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $respond:expr, $lies:expr, $exchange:expr;)*) => {$(
         impl Scripted for $statement {
-            fn honest(&$self, $server: &mut Server) -> Box<dyn Any> {
-                Box::new($honest)
+            fn respond(&$self, $server: &mut Server) -> Box<dyn Any> {
+                Box::new($respond)
             }
 
             fn lies(&$self) -> Vec<Box<dyn Any>> {
@@ -81,9 +81,9 @@ macro_rules! scripted {
                 lies.into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
             }
 
-            fn said(&$self, response: Option<&dyn Any>) -> Vec<Said> {
+            fn exchanges(&$self, response: Option<&dyn Any>) -> Vec<Exchange> {
                 let $response = response.and_then(|response| response.downcast_ref::<<Self as Statement>::Response>());
-                $said.into()
+                $exchange.into()
             }
         }
     )*};
@@ -92,33 +92,33 @@ use scripted;
 
 scripted! {
     GetLock<'_>: (self, server, response) => get_lock(server, self.name), ACQUIRE.into(),
-        [Said::GetLock(self.name.to_string(), response.copied())];
+        [Exchange::GetLock(self.name.to_string(), response.copied())];
     GetLockOrTryOnce<'_>: (self, server, response) => (get_lock(server, self.name), false),
         ACQUIRE.map(|response| (response, false)).into_iter().chain([(acquire::Response::Busy, true)]).collect(),
-        [Said::GetLock(self.name.to_string(), response.map(|(response, _)| *response))];
+        [Exchange::GetLock(self.name.to_string(), response.map(|(response, _)| *response))];
     GetLockOnMysql<'_>: (self, server, response) => get_lock(server, self.name), ACQUIRE.into(),
-        [Said::GetLock(self.name.to_string(), response.copied())];
+        [Exchange::GetLock(self.name.to_string(), response.copied())];
     ReleaseLock<'_>: (self, server, response) => release(server, self), RELEASE.into(),
-        [Said::Release(self.name.to_string(), response.copied())];
+        [Exchange::Release(self.name.to_string(), response.copied())];
     GetLocks<'_>: (self, server, response) => get_locks(server, self.names), several_responses(self.names.len()),
-        [Said::GetLocks(self.names.iter().map(LockName::to_string).collect(), response.copied())];
+        [Exchange::GetLocks(self.names.iter().map(LockName::to_string).collect(), response.copied())];
     ReleaseLocks<'_>: (self, server, response) => release_locks(server, self), several_releases(self.names.len()),
         released_each(self.names, response);
     WhoHolds<'_>: (self, server, response) => {
             let holder = server.holders.get(self.name.as_str()).map(|(holder, _)| *holder);
             Holding { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
-        holdings(), [Said::WhoHolds(self.name.to_string(), response.copied())];
+        holdings(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
     // No decision of a section hangs on more of these than whether they get a response.
-    WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Said::WhoAmI(response.copied())];
+    WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Exchange::WhoAmI(response.copied())];
     ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
-        [Said::Else];
+        [Exchange::Else];
     ReadTimeouts: (self, _server, _response) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
-        [Said::Else];
-    Ping: (self, _server, _response) => (), vec![], [Said::Else];
+        [Exchange::Else];
+    Ping: (self, _server, _response) => (), vec![], [Exchange::Else];
     DescribeSession: (self, _server, _response) => Process::default().into_holder(OTHER), vec![],
-        [Said::Else];
-    ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Said::Else];
+        [Exchange::Else];
+    ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Else];
 }
 
 impl Scripted for crate::statement::session::IsReadOnly {}
@@ -152,9 +152,9 @@ fn several_releases(names: usize) -> Vec<Vec<release::Response>> {
     mixed.chain([NotHeld, HeldAgain, OtherSession].map(|response| vec![response; names])).collect()
 }
 
-fn released_each(names: &[LockName], responses: Option<&Vec<release::Response>>) -> Vec<Said> {
+fn released_each(names: &[LockName], responses: Option<&Vec<release::Response>>) -> Vec<Exchange> {
     let names = names.iter().rev().map(LockName::to_string).enumerate();
-    names.map(|(index, name)| Said::Release(name, responses.map(|responses| responses[index]))).collect()
+    names.map(|(index, name)| Exchange::Release(name, responses.map(|responses| responses[index]))).collect()
 }
 
 fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::Response {
