@@ -23,7 +23,7 @@ fn after_an_idle_limit_that_could_not_be_set() {
         .unwrap()
         .with_named_lock(fresh("outer"), SOON, |conn| QueryResult::Ok(limited.section(conn, |_| ())));
     assert!(matches!(outer, Ok(Err(NamedLockError::Interrupted { .. }))), "{outer:?}");
-    assert_healthy(&pool);
+    assert_usable(&pool);
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn after_a_swap_whose_holder_could_not_be_killed() {
     });
     assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { source: Some(_), .. })), "{outcome:?}");
     drop(conn);
-    assert_healthy(&pool);
+    assert_usable(&pool);
 }
 
 #[test]
@@ -46,5 +46,5 @@ fn after_a_panic_in_a_section_of_a_lock_pool() {
     let locks = NamedLockPool::new(ignoring_pool(server().url()));
     let section = || locks.with_named_lock(fresh("panic"), SOON, |_| -> QueryResult<()> { panic!("on purpose") });
     catch_unwind(AssertUnwindSafe(section)).unwrap_err();
-    assert_healthy(locks.pool());
+    assert_usable(locks.pool());
 }

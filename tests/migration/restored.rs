@@ -90,7 +90,7 @@ fn a_pool_that_ignores_the_mark_is_healthy_after_a_success_a_failure_and_a_faile
             Err(MigrationError::Failed { .. }) => assert_eq!(last_statement, "NONSENSE"),
             ran => assert_eq!(texts(ran.unwrap()), ["1"]),
         }
-        assert_healthy(&pool);
+        assert_usable(&pool);
         assert_eq!(proxy.interrupted() > 0, interrupts > 0);
         assert_eq!(number(&mut *pool.get().unwrap(), "SELECT @@foreign_key_checks AS number"), Some(1));
     }

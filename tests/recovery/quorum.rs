@@ -16,7 +16,7 @@ use r2d2::{ManageConnection, Pool};
 use test_server::Server;
 use testkit::{
     clusters::{resume, side_by_side, start, stop},
-    ignoring::{assert_healthy, ignoring_pool},
+    ignoring::{assert_usable, ignoring_pool},
     world::*,
 };
 
@@ -97,7 +97,7 @@ fn pools_that_ignore_the_mark_of_a_broken_connection_work_after_a_panic_and_afte
     let (quorum, lock) = (quorum_of(&pools), lock(&name, SOON));
     catch_unwind(AssertUnwindSafe(|| quorum.run(&lock, |_| -> Result<(), QuorumError> { panic!("on purpose") })))
         .unwrap_err();
-    pools.iter().for_each(assert_healthy);
+    pools.iter().for_each(assert_usable);
     quorum.run(&lock, |conn| Ok::<_, QuorumError>(release_lock(conn, &name))).expect("two of three");
-    pools.iter().for_each(assert_healthy);
+    pools.iter().for_each(assert_usable);
 }

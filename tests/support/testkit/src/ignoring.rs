@@ -32,6 +32,6 @@ pub fn ignoring_pool(url: &str) -> Pool<IgnoringManager> {
 }
 
 #[track_caller]
-pub fn assert_healthy(pool: &Pool<IgnoringManager>) {
+pub fn assert_usable(pool: &Pool<IgnoringManager>) {
     pool.get().expect("a checkout").transaction(|_| QueryResult::Ok(())).expect("a transaction");
 }
