@@ -126,23 +126,9 @@ check_dependencies() {
 
 check_compatibility() {
     if need_tool cargo-semver-checks; then
-        step "compatibility with 54a3d8e" breaks_no_program
+        # As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
+        step "compatibility with 82727cb" cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 82727cb --release-type minor
     else
-        untested "compatibility with 54a3d8e: cargo-semver-checks can't be installed"
+        untested "compatibility with 82727cb: cargo-semver-checks can't be installed"
     fi
-}
-
-# As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
-breaks_no_program() {
-    local report findings harmless=(
-        # Only rustdoc builds these modules.
-        -e '^  mod diesel_named_lock::docs::'
-        # The old name is now a subtrait with a blanket impl. tests/bounds.rs shows that each of the bounds still implies the others.
-        -e '^  trait diesel_named_lock::MysqlSession gained NamedLockConnection '
-        -e '^  supertrait diesel_named_lock::MysqlSession of trait '
-        -e '^  supertrait diesel_named_lock::NamedLockConnection of trait FenceExt '
-    )
-    report=$(cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 54a3d8e --release-type minor 2>&1) && return
-    echo "$report"
-    findings=$(sed -n '/^Failed in:$/,/^$/p' <<<"$report" | grep '^  ') && ! grep -v "${harmless[@]}" <<<"$findings"
 }
