@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
-    NamedLockExt,
+    NamedLockConnection, NamedLockExt,
     job::{JobError, JobOutcome, JobRun, SingletonJob},
 };
 use humantime::{format_rfc3339_seconds as utc, parse_rfc3339};
@@ -37,7 +37,7 @@ fn job() -> Result<SingletonJob, JobError> {
 }
 
 /// Returns whether this host has written the report.
-fn tick(conn: &mut MysqlConnection, write_report: impl FnOnce(JobRun) -> Result<()>) -> Result<bool> {
+fn tick(conn: &mut (impl NamedLockConnection + Send), write_report: impl FnOnce(JobRun) -> Result<()>) -> Result<bool> {
     Ok(job()?.run_kept_alive(conn, |_watch, run| write_report(run))? == JobOutcome::Ran(()))
 }
 

@@ -111,6 +111,6 @@ pub mod sql_and_grants {}
 pub mod benchmarks {}
 
 /// The code in the README compiles.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "migrations"))]
 #[doc = include_str!("../../README.md")]
 pub mod readme {}

@@ -25,14 +25,16 @@ use crate::{
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}};
+/// use diesel::{prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
 /// use diesel_named_lock::{NamedLockError, NamedLockExt};
 ///
-/// fn rebuild_index(pool: &Pool<ConnectionManager<MysqlConnection>>) -> Result<(), Box<dyn std::error::Error>> {
+/// type DbPool = Pool<ConnectionManager<MysqlConnection>>;
+///
+/// fn rebuild(pool: &DbPool) -> Result<(), Box<dyn std::error::Error>> {
 ///     let mut conn = pool.get()?;
-///     conn.with_named_lock("search-index", Duration::from_secs(5), |conn| {
-///         diesel::sql_query("DELETE FROM search_index").execute(conn)?;
-///         diesel::sql_query("INSERT INTO search_index SELECT id, title FROM articles").execute(conn)?;
+///     conn.with_named_lock("titles", Duration::from_secs(5), |conn| {
+///         sql_query("DELETE FROM titles").execute(conn)?;
+///         sql_query("INSERT INTO titles SELECT title FROM books").execute(conn)?;
 ///         Ok::<_, NamedLockError>(())
 ///     })?;
 ///     Ok(())

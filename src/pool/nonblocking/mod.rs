@@ -56,7 +56,7 @@ use crate::{
 /// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its connection. If there is
 /// no next task, the connection is closed.
 /// The session of a running section is killed, by a second connection of the pool if its statement still runs.
-/// Then it is the next task's turn. See [Cancellation](super#cancellation).
+/// Then it is the next task's turn. See [Cancellation](crate::docs::nonblocking#cancellation).
 ///
 /// # What it does not promise
 ///
