@@ -39,7 +39,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
         // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`, because without InnoDB it would refuse that variable.
         out.push_sql(
             "CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@global.innodb_read_only */ \
-             /*M! OR (SELECT COUNT(*) FROM information_schema.GLOBAL_VARIABLES \
+             /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
              WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */ AS SIGNED)",
         );
         Ok(())

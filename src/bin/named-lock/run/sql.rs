@@ -25,7 +25,7 @@ pub struct Session {
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
         "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') \
-         /*!50700 OR @@GLOBAL.innodb_read_only */ /*M! OR (SELECT COUNT(*) FROM information_schema.GLOBAL_VARIABLES \
+         /*!50700 OR @@GLOBAL.innodb_read_only */ /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
          WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */, 0 /*M! < @@max_statement_time */ LIMIT 1",
     );
     let (id, seconds, is_read_only, limits_statements) = query.get_result(conn).await?;
