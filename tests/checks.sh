@@ -47,6 +47,7 @@ check_the_rest() {
     for features in "" async bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum cli; do
         step "the crate with ${features:-no features}" cargo clippy --no-default-features --features "$features" -- -D warnings
     done
+    step "the tests with the default features" cargo clippy --all-targets -- -D warnings
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
     step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings

@@ -7,6 +7,7 @@ mod in_a_pool;
 mod interrupted;
 mod invalid;
 mod many;
+#[cfg(feature = "bb8")]
 mod nonblocking;
 mod refused;
 mod shared;
