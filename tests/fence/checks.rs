@@ -30,7 +30,7 @@ fn the_newest_token_passes_and_an_older_one_is_stale() {
         Err(error @ FenceError::Stale { .. }) => {
             let message = error.to_string();
             assert!(
-                message.starts_with(&format!("fencing token 1 of named lock `{name}` is stale, 2 has")),
+                message.starts_with(&format!("fencing token 1 of named lock `{name}` is stale, because 2 has")),
                 "{message}"
             );
         }

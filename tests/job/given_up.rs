@@ -53,7 +53,10 @@ fn a_period_is_given_up_at_no_extra_cost_until_the_next_one_runs() {
     set_clock(&mut conn, HOUR);
     fail(&job, &mut conn);
     let is_given_up = |error| matches!(error, JobError::GivenUp { next, key: None, .. } if next == Some(time(DAY)));
-    assert_eq!(counted(&mut conn, |conn| assert!(run(&job, conn).is_err_and(is_given_up))), 3);
+    let call = |conn: &mut _| assert!(run(&job, conn).is_err_and(is_given_up));
+    // The failure has cleared the statement cache, which this call fills again.
+    call(&mut conn);
+    assert_eq!(counted(&mut conn, call), 3);
     set_clock(&mut conn, DAY);
     assert_eq!(alarms(&mut conn, &job, DAY).unwrap(), ["its last period was given up"]);
     ran(&job, &mut conn);
