@@ -143,7 +143,7 @@ fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
         });
         let Err(DatabaseError(kind, cause)) = failed else { panic!("{failed:?}") };
         assert!(
-            if is_deadlock { kind == SerializationFailure } else { cause.message().contains("timeout") },
+            if is_deadlock { matches!(kind, SerializationFailure) } else { cause.message().contains("timeout") },
             "{cause:?}"
         );
         rival.batch_execute("ROLLBACK").unwrap();
