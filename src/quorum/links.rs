@@ -135,7 +135,7 @@ where
     pub(super) fn next(&mut self, until: Option<Instant>) -> Option<(usize, Reply<M>)> {
         let (slot, reply) = self.common.responses.next(until)?;
         let is_its = |linked: &Linked<M>| linked.link.as_ref().is_some_and(|link| link.slot() == slot);
-        let node = self.nodes.iter().position(is_its).expect("a link whose answer is awaited stays");
+        let node = self.nodes.iter().position(is_its).expect("a link whose response is awaited stays");
         self.awaited.remove(node);
         Some((node, reply))
     }

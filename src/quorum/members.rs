@@ -257,12 +257,12 @@ mod tests {
         for node in [0, 1, 2] {
             members.hear(of(node), before);
         }
-        assert_eq!(members.present(), nodes([0, 1]), "the questions were sent before the grant");
+        assert_eq!(members.present(), nodes([0, 1]), "the queries were sent before the grant");
         members.hear(of(0), Instant::now());
         members.hear(of(2), Instant::now());
-        assert_eq!(members.present(), nodes([0, 1]), "one of three has answered");
+        assert_eq!(members.present(), nodes([0, 1]), "one of three has responded");
         members.excuse(of(1));
-        assert_eq!(members.present(), nodes([0, 1]), "who was not asked has not answered");
+        assert_eq!(members.present(), nodes([0, 1]), "a node that was not queried has not responded");
         members.hear(of(1), Instant::now());
         assert_eq!(members.present(), nodes([0, 1, 2]));
     }
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn silence_loses_a_node() {
         let members = of_three(Duration::from_millis(20));
-        assert!(members.lost(FOR_EVER), "nobody has answered");
+        assert!(members.lost(FOR_EVER), "nobody has responded");
         members.hear(of(0), Instant::now());
         assert!(members.is_lost(), "it was told");
     }

@@ -1,4 +1,4 @@
-//! What is said of a lock that is free.
+//! The message for a lock that is free.
 
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{

@@ -17,45 +17,45 @@ use crate::{
     table::table,
 };
 
-/// What a node said.
-enum Said {
+/// The state of the lock on one node.
+enum NodeLock {
     HeldBy(String),
     Free,
-    Nothing(String),
+    Unknown(String),
 }
 
 pub async fn quorum(options: &Quorum) -> Result<u8, Failure> {
     let nodes = options.nodes()?;
-    let asked: Vec<_> =
-        nodes.iter().map(|node| tokio::spawn(ask(options.name.clone(), node.address.clone()))).collect();
-    let (mut said, mut conns) = (Vec::new(), Vec::new());
-    for (node, asked) in nodes.iter().zip(asked) {
-        let (conn, response) = asked.await.unwrap_or_else(|error| (None, Said::Nothing(error.to_string())));
-        said.push(response);
+    let queries: Vec<_> =
+        nodes.iter().map(|node| tokio::spawn(query_node(options.name.clone(), node.address.clone()))).collect();
+    let (mut states, mut conns) = (Vec::new(), Vec::new());
+    for (node, query) in nodes.iter().zip(queries) {
+        let (conn, response) = query.await.unwrap_or_else(|error| (None, NodeLock::Unknown(error.to_string())));
+        states.push(response);
         conns.extend(conn.map(|conn| (&*node.name, conn)));
     }
     refuse_same_server(conns).await?;
-    let rows = nodes.iter().zip(&said).map(|(node, said)| {
-        let said = match said {
-            Said::HeldBy(holder) => format!("held by {holder}"),
-            Said::Free => "free".to_owned(),
-            Said::Nothing(why) => why.clone(),
+    let rows = nodes.iter().zip(&states).map(|(node, state)| {
+        let text = match state {
+            NodeLock::HeldBy(holder) => format!("held by {holder}"),
+            NodeLock::Free => "free".to_owned(),
+            NodeLock::Unknown(why) => why.clone(),
         };
-        [node.name.clone(), node.address.shown.clone(), one_line(&said)]
+        [node.name.clone(), node.address.shown.clone(), one_line(&text)]
     });
     print(table(["NODE", "SERVER", "LOCK"], &rows.collect::<Vec<_>>()))?;
-    judge(options, &said)
+    judge(options, &states)
 }
 
-async fn ask(name: LockName, address: Address) -> (Option<AsyncMysqlConnection>, Said) {
+async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConnection>, NodeLock) {
     let mut conn = match address.connect().await {
         Ok(conn) => conn,
-        Err(failure) => return (None, Said::Nothing(failure.text)),
+        Err(failure) => return (None, NodeLock::Unknown(failure.text)),
     };
     match operator::holder(&mut conn, &name).await {
-        Ok(Some(holder)) => (Some(conn), Said::HeldBy(holder.to_string())),
-        Ok(None) => (Some(conn), Said::Free),
-        Err(error) => (None, Said::Nothing(error.to_string())),
+        Ok(Some(holder)) => (Some(conn), NodeLock::HeldBy(holder.to_string())),
+        Ok(None) => (Some(conn), NodeLock::Free),
+        Err(error) => (None, NodeLock::Unknown(error.to_string())),
     }
 }
 
@@ -81,10 +81,10 @@ async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Res
     Ok(())
 }
 
-fn judge(options: &Quorum, said: &[Said]) -> Result<u8, Failure> {
-    let (all, majority) = (said.len(), said.len() / 2 + 1);
-    let held = said.iter().filter(|said| matches!(said, Said::HeldBy(_))).count();
-    let free = said.iter().filter(|said| matches!(said, Said::Free)).count();
+fn judge(options: &Quorum, states: &[NodeLock]) -> Result<u8, Failure> {
+    let (all, majority) = (states.len(), states.len() / 2 + 1);
+    let held = states.iter().filter(|state| matches!(state, NodeLock::HeldBy(_))).count();
+    let free = states.iter().filter(|state| matches!(state, NodeLock::Free)).count();
     let name = &options.name;
     if held >= majority {
         print(format!("`{name}` is held on {held} of {all} nodes, a majority\n"))?;
