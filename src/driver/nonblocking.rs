@@ -175,7 +175,7 @@ async fn in_time<T>(wait: Duration, limit: Duration, response: impl Future<Outpu
             return response;
         }
     }
-    Err(OutOfSync::Silent { seconds: limit.as_secs() }.into())
+    Err(OutOfSync::NoResponse { seconds: limit.as_secs() }.into())
 }
 
 #[cfg(test)]

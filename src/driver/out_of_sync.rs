@@ -12,7 +12,7 @@ pub(crate) enum OutOfSync {
     )]
     OtherResponse,
     #[error("the server did not respond within {seconds} s")]
-    Silent { seconds: u64 },
+    NoResponse { seconds: u64 },
 }
 
 impl OutOfSync {

@@ -203,7 +203,7 @@ pub enum NamedLockError {
     ///
     /// Two exceptions:
     ///
-    /// * The closure replaced the connection by a dead one, which can't be asked for its id. The session that it replaced holds the lock until
+    /// * The closure replaced the connection by a dead one, whose id can't be queried. The session that it replaced holds the lock until
     ///   that connection is dropped.
     /// * With libmysqlclient, the closure called a stored procedure that returns rows by `execute`. No statement reaches the server after
     ///   that, not even a `KILL`. The session holds the lock until its connection is dropped, which a pool does at once.
@@ -328,7 +328,7 @@ impl NamedLockError {
     /// lock).
     ///
     /// `false` for [`Lost`](Self::Lost): the closure has run, and only its author knows whether it may run twice. `false` for
-    /// [`Database`](Self::Database): ask Diesel's error itself.
+    /// [`Database`](Self::Database): inspect Diesel's error itself.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;

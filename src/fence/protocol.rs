@@ -15,8 +15,8 @@ pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) ->
     if D::depth(conn)? > 0 {
         return Err(FenceError::InTransaction { name });
     }
-    let spent = sql::next_token::<D, C>(conn, &name, &key(&name)).await;
-    match spent.map_err(|failed| explain(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
+    let issued = sql::next_token::<D, C>(conn, &name, &key(&name)).await;
+    match issued.map_err(|failed| explain(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
         Some(token) => Ok(FencingToken(token)),
         None => Err(FenceError::NotHeld { name }),
     }

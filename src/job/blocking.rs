@@ -45,7 +45,7 @@ impl SingletonJob {
     /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work` and of its error.
     ///
     /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check is certain to say
-    /// "no": the last run has ended, and the ledger is read as it is committed now. So asking often is cheap.
+    /// "no": the last run has ended, and the ledger is read as it is committed now. So frequent calls are cheap.
     ///
     /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two. A lock per key
     /// adds five to a run, and a lock per database two.
@@ -163,7 +163,7 @@ impl SingletonJob {
     ///
     /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
     /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
-    /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Ask the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
+    /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Query the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
     /// there.
     ///
     /// ```no_run

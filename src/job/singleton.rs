@@ -149,10 +149,10 @@ impl SingletonJob {
         })
     }
 
-    /// Limits the job to one successful run in each fixed `period`, however often and however late in the period it is asked.
+    /// Limits the job to one successful run in each fixed `period`, however often and however late in the period it is called.
     ///
     /// Periods follow the server's clock in UTC, from 1 January 1970 plus the [`offset`](Self::offset). A run counts for the period in
-    /// which it starts. A period in which nobody asks is not made up for.
+    /// which it starts. A period without a call is not made up for.
     ///
     /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call holds the lock and waits until the server's clock
     /// reaches the coming period. No closure starts before its period. [The guide](crate::docs::jobs#periods) covers summer time, the first
@@ -191,7 +191,7 @@ impl SingletonJob {
     /// Limits the job to one successful run for this key, such as a date or the number of an order.
     ///
     /// All keys of a job share its lock: while the job runs for one key, it is [`Busy`](super::JobOutcome::Busy) for the others, **which nobody
-    /// may be running**. Add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock), unless you ask again later.
+    /// may be running**. Add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock), unless you call it again later.
     /// Together with [`at_most_every`](Self::at_most_every), both must allow a run.
     ///
     /// A key has 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes. Otherwise [`run`](Self::run) returns an error, before any I/O.

@@ -73,7 +73,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         })
     }
 
-    /// Sets how long a leader that has gone silent keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its session is pinged
+    /// Sets how long an unreachable leader keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its session is pinged
     /// three times as often. A candidate that waits queues again after each limit, so that no firewall forgets its connection. From 1 second to 365
     /// days, in whole seconds. For any other value, the campaign returns an error, before any I/O.
     ///
@@ -195,7 +195,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Asks on a new
+    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Uses a new
     /// connection.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         Ok(Self { election: Election::new(NamedLock::new(name)?.into()), connect: Box::new(connect) })
     }
 
-    /// Sets how long a leader that has gone silent keeps other candidates from leading, like
+    /// Sets how long an unreachable leader keeps other candidates from leading, like
     /// [`LeaderElection::idle_limit`](crate::leadership::LeaderElection::idle_limit). Defaults to 15 seconds.
     #[must_use]
     pub fn idle_limit(mut self, limit: Duration) -> Self {
@@ -142,7 +142,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Asks on a new
+    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Uses a new
     /// connection.
     ///
     /// # Errors

@@ -29,7 +29,7 @@ type Callback = Box<dyn FnOnce() + Send>;
 
 /// The state of a session that [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) pings.
 ///
-/// All methods do no I/O. Call them as often as you like, from any thread.
+/// No method does any I/O. Call them as often as you like, from any thread.
 pub struct Watch {
     start: Instant,
     /// When the loss was noticed.
@@ -153,7 +153,7 @@ impl Watch {
         false
     }
 
-    /// Returns the time since the start. Asked when a ping is sent, for [`heard`](Self::heard) when it gets a response.
+    /// Returns the time since the start. Called when a ping is sent, for [`heard`](Self::heard) when it gets a response.
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }

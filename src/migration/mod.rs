@@ -332,7 +332,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on different databases don't
-/// wait for each other. Asks the server for the name of the current database, and empties the connection's statement cache: after
+/// wait for each other. Queries the name of the current database, and empties the connection's statement cache: after
 /// `USE`, a cached query of Diesel's harness would still read the migrations of the database before.
 ///
 /// Letter case does not count: `Shop` and `shop`, which are one database on some systems, share the lock. Its

@@ -107,8 +107,8 @@ impl HandOffs {
         count.hand_offs < self.max && count.since.elapsed() < self.max_time
     }
 
-    pub(crate) fn report_waited(&self, names: &[LockName], waited: Duration, spent: Waited) {
-        let Waited { in_queue, in_checkout } = spent;
+    pub(crate) fn report_waited(&self, names: &[LockName], waited: Duration, waits: Waited) {
+        let Waited { in_queue, in_checkout } = waits;
         let on_server = waited.saturating_sub(in_queue + in_checkout);
         self.event_handler.handle_waited(WaitedEvent { names, in_queue, in_checkout, on_server });
     }

@@ -90,8 +90,8 @@ where
         let mut step = self.protocol.start();
         loop {
             step = match step {
-                Step::Ask(order, nodes) => {
-                    let next = self.ask(order, nodes);
+                Step::Send(order, nodes) => {
+                    let next = self.send(order, nodes);
                     if order == Order::Connect {
                         self.refuse_same_server()?;
                         if waits_for_home && self.is_home_full() {
@@ -136,7 +136,7 @@ where
         let mut step = self.protocol.finish(members, self.left_open.as_ref().map(|(node, _)| *node));
         let held = loop {
             step = match step {
-                Step::Ask(order, nodes) => self.ask(order, nodes),
+                Step::Send(order, nodes) => self.send(order, nodes),
                 Step::Ended(held) => break held,
                 Step::Pause | Step::Work | Step::TimedOut => unreachable!("the end of a section is a release"),
             }
@@ -168,7 +168,7 @@ where
         while let Some(node) = self.home(known) {
             let reads_server_info = !known.contains(node) && self.chosen() != Some(node);
             let due = Some(Instant::now() + self.nodes.answer_within);
-            self.links.ask(node, Task::Lend { reads_server_info }, due);
+            self.links.request(node, Task::Lend { reads_server_info }, due);
             let reply = self.links.next(due).map(|(_, reply)| reply);
             let (guard, found) = match reply.or_else(|| self.links.abandon(node)) {
                 Some(Reply::Lent(guard, found)) => (guard, found),
@@ -264,7 +264,7 @@ where
         let due = Instant::now() + self.nodes.answer_within;
         for node in self.all().iter() {
             if self.parts[node].found.is_some() && self.links.is_linked(node) {
-                self.links.ask(node, Task::Describe, Some(due));
+                self.links.request(node, Task::Describe, Some(due));
                 // Until it says otherwise.
                 self.parts[node].state = NodeState::Silent;
             }
@@ -287,8 +287,8 @@ where
         find_same_server(&self.nodes.all, &runs).map_or(Ok(()), |nodes| Err(NotAcquired::SameServer(nodes)))
     }
 
-    /// Asks the nodes at once, and hears them until the protocol has its next step.
-    fn ask(&mut self, order: Order, nodes: NodeSet) -> Step {
+    /// Sends the order to the nodes at once, and collects responses until the protocol has its next step.
+    fn send(&mut self, order: Order, nodes: NodeSet) -> Step {
         let now = Instant::now();
         let limit = match order {
             // Also after the deadline, a node has its response time limit.
@@ -307,7 +307,7 @@ where
                 step = self.protocol.hear(node, Response::Out);
                 continue;
             }
-            self.links.ask(node, Task::Execute(order), limit);
+            self.links.request(node, Task::Execute(order), limit);
         }
         match step {
             Some(step) => step,
@@ -331,8 +331,8 @@ where
                 None if !self.links.late().is_empty() => self.give_up(self.links.late()),
                 // A connection that waits for the lock can't be told from one whose server is silent, but by other connections.
                 None if order == Order::Wait => {
-                    let asked = self.protocol.asked().iter();
-                    self.give_up(asked.filter(|node| !self.nodes.all[*node].seems_alive()).collect())
+                    let pending = self.protocol.pending().iter();
+                    self.give_up(pending.filter(|node| !self.nodes.all[*node].seems_alive()).collect())
                 }
                 None => {
                     hurries = false;

@@ -135,7 +135,7 @@ pub struct NodeReport {
 pub enum NodeState {
     /// Another session holds the lock.
     HeldBy(Box<SessionInfo>),
-    /// The same, and it was not asked which.
+    /// Another session holds the lock, and was not identified.
     Busy,
     /// No other session held the lock when the node was queried.
     Free,

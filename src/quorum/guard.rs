@@ -10,7 +10,7 @@ use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TA
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///
-/// Returned by [`Quorum::acquire`](super::Quorum::acquire). A thread for each node keeps its session alive, and asks it three times in each
+/// Returned by [`Quorum::acquire`](super::Quorum::acquire). A thread for each node keeps its session alive, and checks three times in each
 /// [idle limit](crate::NamedLock::idle_limit) whether it still holds the lock. The guard may move between threads.
 ///
 /// # When it is dropped
@@ -45,7 +45,7 @@ where
     ///
     /// If another server was promoted since the last call, the home is another one than before, unless a transaction is open on the connection.
     ///
-    /// The session is not kept alive while `work` runs, only asked about. A closure that computes for longer than the
+    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. A closure that computes for longer than the
     /// [idle limit](crate::NamedLock::idle_limit) does so in
     /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     ///

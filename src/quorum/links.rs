@@ -90,7 +90,7 @@ where
     }
 
     /// Sends a task whose response is awaited until `due`.
-    pub(super) fn ask(&mut self, node: usize, task: Task<M>, due: Option<Instant>) {
+    pub(super) fn request(&mut self, node: usize, task: Task<M>, due: Option<Instant>) {
         self.nodes[node].due = due;
         self.awaited.insert(node);
         match &self.nodes[node].link {

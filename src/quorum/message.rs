@@ -28,7 +28,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     Execute(Order),
-    /// Hand over the guard, for the closure, and say where it leads if that is asked.
+    /// Hand over the guard, for the closure, and report its server if `reads_server_info` is set.
     Lend {
         reads_server_info: bool,
     },

@@ -61,7 +61,7 @@ type Turn = line::Turn<LockName, Infallible>;
 /// [The guide](crate::docs::quorum) has a picture, says when one server with fencing is the better choice, and how to replace a node.
 ///
 /// Make one `Quorum` for a process and clone it. A clone shares the queue, in which the threads of this process wait for a lock without
-/// connections. At most one of them asks the nodes.
+/// connections. At most one of them contacts the nodes.
 ///
 /// ```no_run
 /// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
@@ -94,7 +94,7 @@ type Turn = line::Turn<LockName, Infallible>;
 /// is not read-only: in a cluster with one primary, the primary. [`home`](QuorumBuilder::home) chooses another one. What the closure writes
 /// is replicated, or not, by the servers.
 ///
-/// A node that was asked more than a second ago whether it is read-only is asked again before the closure runs. So a section that waited while
+/// If the check whether a node is read-only is more than a second old, it is repeated before the closure runs. So a section that waited while
 /// another server was promoted runs on that one. If the home is demoted while the closure runs, its writes fail.
 /// [`QuorumGuard::with_home`] tells which node it is.
 ///
@@ -149,7 +149,7 @@ struct Nodes<M: ManageConnection> {
     rules: Rules,
     home: Option<usize>,
     answer_within: Duration,
-    /// The threads of this process that want the same lock. At most one of them asks the nodes.
+    /// The threads of this process that want the same lock. At most one of them contacts the nodes.
     queue: Queue<LockName, Infallible>,
     capacity: Arc<Capacity>,
 }
@@ -303,7 +303,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// The attempt has connections that can be asked who holds the lock. `None`: it was this process.
+    /// The attempt has connections on which the holder can be queried. `None`: it was this process.
     TimedOut {
         attempt: Option<Box<Attempt<M>>>,
         deadline: Deadline,

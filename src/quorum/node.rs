@@ -24,7 +24,7 @@ use crate::{
     section::{log_line::TARGET, queries::ping},
 };
 
-/// If so many threads still wait for a server although nobody waits for them, no section asks it.
+/// If so many threads still wait for a server although nobody waits for them, no section uses it.
 const MAX_ABANDONED: usize = 32;
 /// A probe that has no response after this many times the response time limit is followed by another one, on another connection.
 const NEXT_PROBE: u32 = 3;
@@ -44,10 +44,10 @@ pub(super) struct Node<M: ManageConnection> {
 
 #[derive(Default)]
 struct Health {
-    /// Why sections don't ask it, until a probe finds that it responds.
+    /// Why sections don't use it, until a probe finds that it responds.
     down: Option<NodeState>,
     /// The check of any section's home has timed out, and the server has not responded since.
-    is_silent: bool,
+    is_unresponsive: bool,
     /// Threads whose responses nobody awaits any more.
     abandoned: usize,
     /// Threads that probe it.
@@ -65,7 +65,7 @@ where
         Self { name, pool, answer_within, place: OnceLock::new(), health: Mutex::default() }
     }
 
-    /// Returns why no section may ask it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
+    /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
     pub(super) fn check_up(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
         let (down, abandoned) = (health.down.clone(), health.abandoned);
@@ -95,36 +95,36 @@ where
     pub(super) fn is_only_busy(&self) -> bool {
         let (is_exhausted, health) = (self.is_exhausted(), self.lock());
         let has_hung_threads = health.down.is_some() && health.abandoned > 0;
-        is_exhausted && !health.is_silent && !has_hung_threads
+        is_exhausted && !health.is_unresponsive && !has_hung_threads
     }
 
     /// Notes a response of the server, however late.
     pub(super) fn note_response(&self) {
-        self.lock().is_silent = false;
+        self.lock().is_unresponsive = false;
     }
 
-    /// Asks on a connection of the pool, in a thread, since a connection that was forgotten on the way never responds.
+    /// Runs a query on a connection of the pool, in a thread, since a connection that was forgotten on the way never responds.
     ///
     /// # Errors
     ///
-    /// Returns `Timeout` if there was no response in time, and `Disconnected` if nothing could be asked.
-    pub(super) fn ask<T: Send + 'static>(
+    /// Returns `Timeout` if there was no response in time, and `Disconnected` if the query could not be run.
+    pub(super) fn query<T: Send + 'static>(
         self: &Arc<Self>,
         query: impl FnOnce(&mut PooledConnection<M>) -> Option<T> + Send + 'static,
     ) -> Result<T, RecvTimeoutError> {
         let (responses, responded) = mpsc::channel();
         let node = self.clone();
-        let asking = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
+        let spawned = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
             let conn = node.pool.get_timeout(node.answer_within * 3 / 4);
             if let Some(response) = conn.ok().and_then(|mut conn| query(&mut conn)) {
                 node.note_response();
                 let _ = responses.send(response);
             }
         });
-        asking.map_err(|_| RecvTimeoutError::Disconnected)?;
+        spawned.map_err(|_| RecvTimeoutError::Disconnected)?;
         responded
             .recv_timeout(self.answer_within)
-            .inspect_err(|error| self.lock().is_silent |= *error == RecvTimeoutError::Timeout)
+            .inspect_err(|error| self.lock().is_unresponsive |= *error == RecvTimeoutError::Timeout)
     }
 
     /// Another thread waits for the server, and nobody for that thread.
@@ -145,15 +145,15 @@ where
         self.probe();
     }
 
-    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits for a lock. Asked again and
-    /// again, at intervals of the response time limit.
+    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits for a lock. Called at
+    /// intervals of the response time limit.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probed = self.lock().probed;
         self.probe();
         probed.is_none_or(|since| since.elapsed() < self.answer_within) && self.lock().down.is_none()
     }
 
-    /// Starts a thread that asks the server, unless there is one.
+    /// Starts a thread that pings the server, unless there is one.
     fn probe(self: &Arc<Self>) {
         let mut health = self.lock();
         let is_probed = health.probed.is_some_and(|since| since.elapsed() < self.answer_within * NEXT_PROBE);
@@ -171,8 +171,8 @@ where
     }
 
     /// `None`: the pool has no connection to spare, so the server can't be queried.
-    fn responses(&self) -> Option<bool> {
-        // A section that waits asks at intervals of that time. It must not take a full pool for a silent server.
+    fn responds(&self) -> Option<bool> {
+        // A waiting section probes at intervals of that time. It must not mistake a full pool for an unresponsive server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
             Err(_) if self.is_exhausted() => None,
@@ -202,11 +202,11 @@ where
 {
     fn until_up(mut self) {
         while let Some(node) = self.node.upgrade() {
-            let responses = node.responses();
+            let responds = node.responds();
             let mut health = node.lock();
-            health.is_silent &= responses != Some(true);
+            health.is_unresponsive &= responds != Some(true);
             // Discard this result if a newer probe has started.
-            if responses == Some(true) && health.probed == Some(self.began) {
+            if responds == Some(true) && health.probed == Some(self.began) {
                 let was_down = health.down.take().is_some();
                 drop(health);
                 if was_down {
@@ -214,7 +214,7 @@ where
                 }
                 return;
             }
-            if health.probed != Some(self.began) || health.down.is_none() && responses.is_none() {
+            if health.probed != Some(self.began) || health.down.is_none() && responds.is_none() {
                 return;
             }
             let is_news = health.down.is_none();

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{error::NodeState, sql::ServerInfo};
 
-/// How long what a node said about itself is taken for true.
+/// How long the result of querying a node is reused.
 const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// What an attempt knows of one node.
@@ -12,22 +12,22 @@ pub(super) struct Part {
     /// Where it leads, once it is connected.
     pub(super) found: Option<ServerInfo>,
     /// When that was queried.
-    asked: Instant,
+    queried: Instant,
     pub(super) state: NodeState,
 }
 
 impl Part {
     pub(super) fn new() -> Self {
-        Self { found: None, asked: Instant::now(), state: NodeState::NotAsked }
+        Self { found: None, queried: Instant::now(), state: NodeState::NotAsked }
     }
 
     pub(super) fn learn(&mut self, found: Option<ServerInfo>) {
         if found.is_some() {
-            (self.found, self.asked) = (found, Instant::now());
+            (self.found, self.queried) = (found, Instant::now());
         }
     }
 
     pub(super) fn is_known(&self) -> bool {
-        self.found.is_some() && self.asked.elapsed() < KNOWN_FOR
+        self.found.is_some() && self.queried.elapsed() < KNOWN_FOR
     }
 }

@@ -1,7 +1,7 @@
-//! The protocol of a quorum: what is asked of which node, and when that is a lock. No I/O, no clock and no thread, and so model-checked
+//! The protocol of a quorum: which order goes to which node, and when that is a lock. No I/O, no clock and no thread, and so model-checked
 //! by `tests/models/quorum`.
 //!
-//! The nodes are in the order of their names, which is the same for all clients. A round asks some of them at once. When each has responded, or
+//! The nodes are in the order of their names, which is the same for all clients. A round sends an order to some of them at once. When each has responded, or
 //! counts as [`Out`](Response::Out), the next round follows.
 
 use super::node_set::NodeSet;
@@ -53,8 +53,8 @@ pub enum Response {
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// Ask each of these nodes, at once. There is at least one.
-    Ask(Order, NodeSet),
+    /// Send the order to all of these nodes at once. There is at least one.
+    Send(Order, NodeSet),
     /// Nothing is held. Pause, so that two clients don't repeat in step, and [start](Protocol::start) again.
     Pause,
     /// Run the closure. The nodes that are held are the members.
@@ -75,7 +75,7 @@ pub struct Protocol {
     held: NodeSet,
     busy: NodeSet,
     /// The nodes that have not responded yet.
-    asked: NodeSet,
+    pending: NodeSet,
     confirmed: NodeSet,
 }
 
@@ -84,13 +84,13 @@ enum Phase {
     Connecting,
     /// Waiting on the first live node, where all clients queue.
     First,
-    /// Asking all others, without waiting.
+    /// Acquiring all others, without waiting.
     Others,
     /// Releasing the nodes above the lowest busy one.
     BackingOff,
     /// Waiting on one node after the other, in their order.
     InOrder,
-    /// Enough is held. Asking those that have not been asked, without waiting.
+    /// Enough is held. Acquiring the remaining nodes, without waiting.
     Rest,
     /// Releasing all, with this step to follow.
     GivingUp(Step),
@@ -107,14 +107,14 @@ enum Phase {
 impl Protocol {
     pub fn new(rules: Rules) -> Self {
         let none = NodeSet::default();
-        Self { rules, phase: Phase::Over, live: none, held: none, busy: none, asked: none, confirmed: none }
+        Self { rules, phase: Phase::Over, live: none, held: none, busy: none, pending: none, confirmed: none }
     }
 
     /// Begins an attempt.
     pub fn start(&mut self) -> Step {
         *self = Self::new(self.rules);
         self.live = NodeSet::first(self.rules.nodes);
-        self.ask(Phase::Connecting, Order::Connect, self.live)
+        self.send(Phase::Connecting, Order::Connect, self.live)
     }
 
     /// The nodes that are held; while the closure runs, the members.
@@ -123,8 +123,8 @@ impl Protocol {
     }
 
     /// The nodes whose responses are awaited.
-    pub fn asked(&self) -> NodeSet {
-        self.asked
+    pub fn pending(&self) -> NodeSet {
+        self.pending
     }
 
     /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be by the first member.
@@ -141,7 +141,7 @@ impl Protocol {
 
     /// Notes a response. Returns the next step if it was the last one of the round.
     pub fn hear(&mut self, node: usize, response: Response) -> Option<Step> {
-        self.asked.remove(node);
+        self.pending.remove(node);
         match (self.phase, response) {
             (_, Response::Out) => {
                 self.live.remove(node);
@@ -156,7 +156,7 @@ impl Protocol {
             (_, Response::Busy) => self.busy.insert(node),
             (_, Response::Done) => {}
         }
-        self.asked.is_empty().then(|| self.next())
+        self.pending.is_empty().then(|| self.next())
     }
 
     /// The closure is over. `members` are the nodes that count as held. `to_roll_back` is the one whose connection the closure has left in a
@@ -164,7 +164,7 @@ impl Protocol {
     pub fn finish(&mut self, members: NodeSet, to_roll_back: Option<usize>) -> Step {
         self.held = members;
         match to_roll_back.filter(|node| self.held.contains(*node)) {
-            Some(node) => self.ask(Phase::RollingBack, Order::Release, NodeSet::only(node)),
+            Some(node) => self.send(Phase::RollingBack, Order::Release, NodeSet::only(node)),
             None => self.release_others(),
         }
     }
@@ -174,7 +174,7 @@ impl Protocol {
             Phase::Connecting => self.wait_on_first(),
             Phase::First if self.held.is_empty() && self.busy.is_empty() => self.wait_on_first(),
             Phase::First | Phase::InOrder if !self.busy.is_empty() => self.give_up(Step::TimedOut),
-            Phase::First => self.ask_others(),
+            Phase::First => self.acquire_others(),
             Phase::Others => self.back_off(),
             Phase::BackingOff | Phase::InOrder => self.wait_in_order(),
             Phase::Rest => self.work(),
@@ -182,20 +182,22 @@ impl Protocol {
             Phase::RollingBack => self.release_others(),
             Phase::ReleasingOthers => self.release_first(),
             Phase::ReleasingFirst => self.end(Step::Ended(self.rules.is_enough(self.confirmed))),
-            Phase::Working | Phase::Over => unreachable!("nothing was asked"),
+            Phase::Working | Phase::Over => unreachable!("no order was sent"),
         }
     }
 
     fn wait_on_first(&mut self) -> Step {
         match self.live.lowest() {
-            Some(first) if self.rules.is_enough(self.live) => self.ask(Phase::First, Order::Wait, NodeSet::only(first)),
+            Some(first) if self.rules.is_enough(self.live) => {
+                self.send(Phase::First, Order::Wait, NodeSet::only(first))
+            }
             _ => self.give_up(Step::Pause),
         }
     }
 
     /// All of them, not only as many as are needed: then the section survives the loss of more of them.
-    fn ask_others(&mut self) -> Step {
-        self.ask(Phase::Others, Order::Acquire, self.live - self.held)
+    fn acquire_others(&mut self) -> Step {
+        self.send(Phase::Others, Order::Acquire, self.live - self.held)
     }
 
     /// Two clients may each hold a part. Who holds nodes above a busy one releases them, because it may not wait below what it holds.
@@ -205,17 +207,17 @@ impl Protocol {
         }
         let Some(lowest_busy) = self.busy.lowest() else { return self.give_up(Step::Pause) };
         self.busy = NodeSet::default();
-        self.ask(Phase::BackingOff, Order::Release, self.held.above(lowest_busy))
+        self.send(Phase::BackingOff, Order::Release, self.held.above(lowest_busy))
     }
 
     fn wait_in_order(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
-            return self.ask(Phase::Rest, Order::Acquire, self.live - self.held);
+            return self.send(Phase::Rest, Order::Acquire, self.live - self.held);
         }
         let above = self.held.highest().map_or(self.live, |highest| self.live.above(highest));
         match above.lowest() {
             Some(node) if self.rules.is_enough(self.held | above) => {
-                self.ask(Phase::InOrder, Order::Wait, NodeSet::only(node))
+                self.send(Phase::InOrder, Order::Wait, NodeSet::only(node))
             }
             _ => self.give_up(Step::Pause),
         }
@@ -230,17 +232,17 @@ impl Protocol {
     }
 
     fn give_up(&mut self, step: Step) -> Step {
-        self.ask(Phase::GivingUp(step), Order::Release, self.held)
+        self.send(Phase::GivingUp(step), Order::Release, self.held)
     }
 
     fn release_others(&mut self) -> Step {
-        self.ask(Phase::ReleasingOthers, Order::Release, self.held - self.first_held())
+        self.send(Phase::ReleasingOthers, Order::Release, self.held - self.first_held())
     }
 
     fn release_first(&mut self) -> Step {
-        let (first, late) = (self.first_held() - self.asked, self.asked);
-        let step = self.ask(Phase::ReleasingFirst, Order::Release, first);
-        self.asked = self.asked | late;
+        let (first, late) = (self.first_held() - self.pending, self.pending);
+        let step = self.send(Phase::ReleasingFirst, Order::Release, first);
+        self.pending = self.pending | late;
         step
     }
 
@@ -253,10 +255,10 @@ impl Protocol {
         step
     }
 
-    /// If there is nobody to ask, the round is over.
-    fn ask(&mut self, phase: Phase, order: Order, nodes: NodeSet) -> Step {
+    /// Without nodes, the round is over at once.
+    fn send(&mut self, phase: Phase, order: Order, nodes: NodeSet) -> Step {
         self.phase = phase;
-        self.asked = nodes;
-        if nodes.is_empty() { self.next() } else { Step::Ask(order, nodes) }
+        self.pending = nodes;
+        if nodes.is_empty() { self.next() } else { Step::Send(order, nodes) }
     }
 }

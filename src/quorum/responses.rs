@@ -59,7 +59,7 @@ impl<A> Responses<A> {
     }
 
     /// Returns the response if it is not awaited any more.
-    pub(super) fn response(&self, slot: usize, response: A) -> Result<(), A> {
+    pub(super) fn respond(&self, slot: usize, response: A) -> Result<(), A> {
         let slot = &mut self.lock()[slot];
         if !matches!(slot, Slot::Awaited) {
             return Err(response);

@@ -16,7 +16,7 @@ use crate::{
     statement::holder::ServerIncarnation,
 };
 
-/// Returns the names of two nodes that are one server. `runs` is what each has said about itself.
+/// Returns the names of two nodes that are one server. `runs` is what each has reported about itself.
 pub(super) fn find_same_server<M>(nodes: &[Arc<Node<M>>], runs: &[Option<&ServerIncarnation>]) -> Option<[String; 2]>
 where
     M: ManageConnection,
@@ -38,7 +38,7 @@ where
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
     let other = other.clone();
-    let seen = one.ask(move |conn| {
+    let seen = one.query(move |conn| {
         let mut looking = other.pool.get_timeout(other.answer_within).ok()?;
         let name = LockName::unused("same server");
         let lock = NamedLock::new(&name).ok()?.timeout(Duration::ZERO);

@@ -52,7 +52,7 @@ where
     common: Arc<Common<M>>,
     seat: Seat<M>,
     /// When the session was last sent a statement.
-    asked: Instant,
+    queried: Instant,
     /// When the server was last known to be reachable, while the closure has its connection.
     reached: Instant,
     /// The server that the connection leads to.
@@ -71,7 +71,7 @@ where
     Empty,
     Connected(PooledConnection<M>),
     Holding(Box<Guard<M>>),
-    /// The closure has the guard of this session, which was asked last at that moment. Others are asked about it since.
+    /// The closure has the guard of this session, which was last queried at that moment. Since then, other sessions check its lock.
     Lent(ConnectionId, Instant),
 }
 
@@ -82,8 +82,8 @@ where
 {
     pub(super) fn new(node: Arc<Node<M>>, index: usize, slot: usize, common: Arc<Common<M>>) -> Self {
         let (voice, interval) = (Voice { node: index, thread: slot }, common.interval(None));
-        let (seat, asked) = (Seat::Empty, Instant::now());
-        Self { node, voice, common, seat, asked, reached: asked, run: None, timeouts: None, interval }
+        let (seat, queried) = (Seat::Empty, Instant::now());
+        Self { node, voice, common, seat, queried, reached: queried, run: None, timeouts: None, interval }
     }
 
     pub(super) fn serve(mut self, tasks: &Receiver<Task<M>>) {
@@ -99,7 +99,7 @@ where
                 Task::Lend { reads_server_info } => self.lend(reads_server_info),
                 Task::Describe => Reply::Described(self.describe()),
             };
-            match self.common.responses.response(self.voice.thread, reply) {
+            match self.common.responses.respond(self.voice.thread, reply) {
                 Ok(()) => {}
                 Err(Reply::Lent(guard, _)) => return self.take_back(guard),
                 Err(_) => return,
@@ -108,8 +108,8 @@ where
     }
 
     fn take_back(&mut self, guard: Box<Guard<M>>) {
-        if let Seat::Lent(_, asked) = self.seat {
-            self.asked = asked;
+        if let Seat::Lent(_, queried) = self.seat {
+            self.queried = queried;
         }
         self.seat = Seat::Holding(guard);
     }
@@ -118,7 +118,7 @@ where
     fn next(&mut self, tasks: &Receiver<Task<M>>) -> Option<Task<M>> {
         loop {
             // Tasks don't put it off.
-            let left = self.interval.saturating_sub(self.asked.elapsed());
+            let left = self.interval.saturating_sub(self.queried.elapsed());
             if !left.is_zero() {
                 match tasks.recv_timeout(left) {
                     Ok(task) => return Some(task),
@@ -127,11 +127,11 @@ where
                 }
             }
             self.check_session();
-            self.asked = Instant::now();
+            self.queried = Instant::now();
         }
     }
 
-    /// Asks whether the session still holds the lock, which also keeps it from being idle for too long. If it does not, tries to acquire the
+    /// Checks whether the session still holds the lock, which also keeps it from being idle for too long. If it does not, tries to acquire the
     /// lock again while the closure runs.
     fn check_session(&mut self) {
         let (members, sent) = (self.common.members.clone(), Instant::now());
@@ -195,17 +195,17 @@ where
                 Ok(holds) => (guard.connection_id(), holds),
                 Err(error) => return Some(Err(reason(&error))),
             },
-            // Any session may ask who holds a lock.
+            // Any session can query the holder of a lock.
             Seat::Lent(session, _) => {
                 let (session, run, common) = (*session, self.run.clone()?, self.common.clone());
-                let ask = move |conn: &mut _| {
+                let query = move |conn: &mut _| {
                     let (found, server) = ready(held_on::<Blocking, _>(conn, common.name())).ok()?;
                     Some(server.is_still(&run) && found.holder == Some(session))
                 };
-                let mut response = self.node.ask(ask.clone());
+                let mut response = self.node.query(query.clone());
                 if response == Err(RecvTimeoutError::Timeout) {
                     // Perhaps only that connection was forgotten on the way.
-                    response = self.node.ask(ask);
+                    response = self.node.query(query);
                 }
                 (session, response.ok()?)
             }
@@ -257,7 +257,7 @@ where
         self.interval = self.common.interval(Some(found.timeouts));
         self.common.members.set_longest_silence(self.voice, self.interval * NO_RESPONSE);
         self.run = Some(found.run.clone());
-        self.asked = Instant::now();
+        self.queried = Instant::now();
         self.seat = Seat::Connected(conn);
         Reply::Connected(found)
     }
@@ -274,7 +274,7 @@ where
         lock.timeout = timeout;
         let acquired = lock.acquire_unexplained(conn);
         // It may have waited for long, and has not been silent since.
-        self.asked = Instant::now();
+        self.queried = Instant::now();
         match acquired {
             Ok(guard) => {
                 self.seat = Seat::Holding(Box::new(guard));
@@ -321,7 +321,7 @@ where
                 if let Some(before) = self.timeouts.take() {
                     guard.held_lock_mut().hold().restore_later(before);
                 }
-                self.seat = Seat::Lent(guard.connection_id(), self.asked);
+                self.seat = Seat::Lent(guard.connection_id(), self.queried);
                 self.reached = Instant::now();
                 Reply::Lent(guard, found)
             }
@@ -403,7 +403,7 @@ where
             }
         });
         if thread::panicking() {
-            let _ = self.common.responses.response(self.voice.thread, failed("its thread has panicked"));
+            let _ = self.common.responses.respond(self.voice.thread, failed("its thread has panicked"));
             self.drop_broken();
         } else {
             self.leave();

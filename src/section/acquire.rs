@@ -182,7 +182,7 @@ impl Hold {
         Err(NamedLockError::Broken { name, source })
     }
 
-    /// Asked before the acquire, so that one that is interrupted leaves no doubt whose lock it is.
+    /// Queried before the acquire, so that one that is interrupted leaves no doubt whose lock it is.
     pub(super) async fn is_held_before<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,

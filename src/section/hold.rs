@@ -35,7 +35,7 @@ pub(crate) struct Hold {
     pub(super) held: usize,
     /// The next name may be held, too: the request had no clear response, or none yet.
     pub(super) in_doubt: bool,
-    /// The session did not hold this name right before it was requested: the server said so.
+    /// The session did not hold this name right before it was requested: the server confirmed that.
     pub(super) was_not_held: bool,
     /// Slots of which some are to be held, until they are: any of them may be in doubt.
     pub(super) slots: Option<Arc<Slots>>,

@@ -36,8 +36,8 @@ pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryRes
 /// Rolls back after a `COMMIT` that failed, after which diesel-async calls the transaction ended. If the server refused the statement, it is
 /// still open. If it can't be rolled back, the session is killed, and the release of the section's lock finds out.
 pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
-    let is_said_to_have_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
-    if is_said_to_have_ended && roll_back_plainly::<D, C>(conn).await.is_err() {
+    let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
+    if seems_ended && roll_back_plainly::<D, C>(conn).await.is_err() {
         kill_own::<D, C>(conn).await;
     }
 }

@@ -81,7 +81,7 @@ impl Hold {
         let mut pauses = (1..=LONGEST_PASSAGE).map(Duration::from_millis);
         let Entered { response, session, beyond } = loop {
             self.in_doubt = true;
-            let entered = ask_to_enter::<D, C>(conn, slots, is_last).await;
+            let entered = try_to_enter::<D, C>(conn, slots, is_last).await;
             let entered = entered.map_err(|failed| explain(slots.turnstile(), deadline, failed))?;
             if entered.response != Response::Busy {
                 break entered;
@@ -278,7 +278,7 @@ impl Hold {
 }
 
 /// By the smallest statement that has as many attempts.
-async fn ask_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
+async fn try_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
     match (slots.slots().len(), is_last) {
         (..=4, true) => D::query_diagnosed(conn, &Enter::<4, true>(slots)).await,
         (..=4, false) => D::query_diagnosed(conn, &Enter::<4, false>(slots)).await,

@@ -31,7 +31,7 @@ enum Before {
     Nobody,
     OuterSection,
     Elsewhere,
-    /// Elsewhere, until this session has asked for it once.
+    /// Elsewhere, until this session has requested it once.
     Passing,
 }
 
@@ -44,7 +44,7 @@ struct Case {
     before: Before,
     /// The lock of which `before` tells.
     held: &'static str,
-    /// The lock for which a proxy asks in a second session.
+    /// The lock that a proxy requests in a second session.
     proxied: Option<&'static str>,
     /// The names are a turnstile and slots.
     slots: Option<Wanted>,
@@ -236,7 +236,7 @@ fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
         let mut granted = false;
         for exchange in play.exchanges.iter().filter(|exchange| trace.is_of(exchange)) {
             use acquire::Response::{Granted, GrantedUnderPseudoId};
-            granted |= match (trace.asked_for(exchange), exchange) {
+            granted |= match (trace.acquire_response(exchange), exchange) {
                 (Some(response), _) => matches!(response, Some(Granted(_) | GrantedUnderPseudoId)),
                 // What is held after that was not held before.
                 (None, Exchange::WhoHolds(_, Some(found))) => !found.is_own_session(),
@@ -322,7 +322,7 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
         |_| 6,
         |play, case, work, ended| {
             assert_promise(play, case, work, ended);
-            // Asking before leaves no doubt.
+            // A query beforehand leaves no doubt.
             let has_no_response =
                 |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
             let in_doubt = !case.reentrant && play.exchanges.iter().any(has_no_response);
@@ -343,7 +343,7 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
             }
             // A proxy's second session can't be told from anybody else's, if the server's response is missing.
             let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &play.exchanges };
-            if play.exchanges.iter().any(|exchange| proxied.asked_for(exchange) == Some(None)) {
+            if play.exchanges.iter().any(|exchange| proxied.acquire_response(exchange) == Some(None)) {
                 return;
             }
             assert_eq!(

@@ -15,7 +15,7 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// The session that asked, and the one that holds the lock.
+/// The querying session, and the one that holds the lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Holding {
     /// The value of `CONNECTION_ID()`.
@@ -127,7 +127,7 @@ impl Statement for HeldOn<'_> {
     }
 }
 
-/// Acquires a lock with a name that no other session uses, and asks for its holder. Safe to ask twice, with the same name.
+/// Acquires a lock with a name that no other session uses, and returns its holder. Safe to retry with the same name.
 pub(crate) struct WhoAmI {
     name: LockName,
 }

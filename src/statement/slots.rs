@@ -202,7 +202,7 @@ impl Statement for TakeSlot<'_> {
     }
 }
 
-/// Asks for the first of these locks that the session holds.
+/// Finds the first of these locks that the session holds.
 pub(crate) struct FirstHeld<'a> {
     pub(crate) names: &'a [LockName],
     /// The id by which other sessions see this one.
@@ -243,7 +243,7 @@ impl Statement for FirstHeld<'_> {
     }
 }
 
-/// Asks whether any of the slots is free, and no writer is seen to wait for it: see [`Slots::all_names`].
+/// Checks whether any of the slots is free, and no writer is seen to wait for it: see [`Slots::all_names`].
 pub(crate) struct IsAnyFree<'a>(pub(crate) &'a Slots);
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for IsAnyFree<'_> {
@@ -279,7 +279,7 @@ impl Statement for IsAnyFree<'_> {
     }
 }
 
-/// Asks how many of these locks the session holds.
+/// Counts how many of these locks the session holds.
 pub(crate) struct CountHeld<'a> {
     pub(crate) names: &'a [LockName],
 }

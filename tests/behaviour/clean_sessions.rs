@@ -19,7 +19,7 @@ use log::Level;
 
 use testkit::{backend::DbConnection, logged::logged, world::*};
 
-use testkit::round_trips::asked;
+use testkit::round_trips::statement_counts;
 
 type Clean = PooledConnection<CleanSessions<Manager>>;
 type Outcome<T> = Result<T, NamedLockError>;
@@ -130,12 +130,12 @@ fn a_session_with_nothing_left_in_it_is_not_logged() {
 fn a_check_in_is_as_many_round_trips_as_the_documentation_says() {
     let pool = clean_pool();
     drop(pool.get().unwrap());
-    let first = asked(&mut pool.get().unwrap());
-    let second = asked(&mut pool.get().unwrap());
+    let first = statement_counts(&mut pool.get().unwrap());
+    let second = statement_counts(&mut pool.get().unwrap());
     let mut conn = pool.get().unwrap();
     let counting = {
-        let before = asked(&mut conn);
-        let after = asked(&mut conn);
+        let before = statement_counts(&mut conn);
+        let after = statement_counts(&mut conn);
         (after.0 - before.0, after.1 - before.1)
     };
     let check_in = (second.0 - first.0 - counting.0, second.1 - first.1 - counting.1);

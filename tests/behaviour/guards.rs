@@ -19,7 +19,7 @@ use log::Level;
 
 use testkit::{backend::Db, backend::DbConnection, logged::logged, world::*};
 
-use testkit::round_trips::asked;
+use testkit::round_trips::statement_counts;
 
 fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(SOON)
@@ -49,9 +49,9 @@ fn a_guard_is_two_round_trips_on_a_warm_connection() {
     let name = fresh("guard_cost");
     let cycle = |conn: DbConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
     let mut conn = cycle(connect());
-    let counting = [asked(&mut conn), asked(&mut conn)];
+    let counting = [statement_counts(&mut conn), statement_counts(&mut conn)];
     let mut conn = cycle(conn);
-    let after = asked(&mut conn);
+    let after = statement_counts(&mut conn);
     let of_counting = counting[1].0 - counting[0].0;
     assert_eq!((after.0 - counting[1].0 - of_counting, after.1 - counting[1].1), (2, counting[1].1 - counting[0].1));
 }

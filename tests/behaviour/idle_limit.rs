@@ -30,7 +30,7 @@ use testkit::{
 
 use testkit::proxy::Proxy;
 
-use testkit::round_trips::{asked, round_trips_of};
+use testkit::round_trips::{round_trips_of, statement_counts};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -90,8 +90,8 @@ fn every_connection_of_a_pool_has_the_bound_if_its_timeouts_are_longer() {
 
 #[test]
 fn a_new_connection_of_a_bounded_pool_costs_four_round_trips_more() {
-    let plain = asked(&mut pool_of_one().get().unwrap());
-    let bounded = asked(&mut bounded_pool(server().url()).get().unwrap());
+    let plain = statement_counts(&mut pool_of_one().get().unwrap());
+    let bounded = statement_counts(&mut bounded_pool(server().url()).get().unwrap());
     assert_eq!((bounded.0 - plain.0, bounded.1 - plain.1), (2, 2));
 }
 
@@ -337,7 +337,7 @@ fn it_costs_three_round_trips_more() {
 }
 
 #[test]
-fn a_connection_that_a_section_can_not_use_is_refused_without_asking() {
+fn a_connection_that_a_section_can_not_use_is_refused_without_a_query() {
     let (mut conn, name) = (connect(), fresh("bound_refused"));
     conn.transaction(|conn| {
         let refused = |conn: &mut DbConnection| {

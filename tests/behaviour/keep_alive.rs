@@ -243,7 +243,7 @@ fn in_a_network_partition_the_computation_sees_for_how_long() {
 }
 
 #[test]
-fn the_watch_can_be_asked_from_any_thread() {
+fn the_watch_can_be_read_from_any_thread() {
     fn shared(_: &(impl Send + Sync + 'static)) {}
     connect().keep_alive_while(ONCE, |watch: &Watch| shared(watch));
 }

@@ -11,7 +11,7 @@ use diesel_named_lock::{LockName, NamedLock, NamedLockError};
 use scopeguard::guard;
 use testkit::{backend::DbConnection, world::*};
 
-use testkit::round_trips::{asked, round_trips_of};
+use testkit::round_trips::{round_trips_of, statement_counts};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -87,10 +87,10 @@ fn one_that_is_busy_is_waited_for_and_those_behind_it_are_not_held_in_the_time()
         let own = id(&mut conn);
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {
-                let counting = [asked(&mut conn).0, asked(&mut conn).0];
+                let counting = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
                 // A whole number of seconds remains only if the first response takes almost a second.
                 let lock = lock(&names).timeout(SOON + Duration::from_millis(999));
-                let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(asked(conn).0));
+                let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(statement_counts(conn).0));
                 outcome.unwrap() - counting[1] - (counting[1] - counting[0])
             });
             wait_until_waiting(own);

@@ -47,7 +47,7 @@ fn a_killed_session_gets_no_response() {
 }
 
 #[test]
-fn a_name_that_is_not_valid_is_refused_without_asking() {
+fn a_name_that_is_not_valid_is_refused_without_a_query() {
     let mut conn = connect();
     let own = id(&mut conn);
     kill(own);

@@ -340,7 +340,7 @@ fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_reques
 }
 
 #[test]
-fn it_can_be_asked_from_any_thread_and_shows_what_it_watches() {
+fn it_can_be_read_from_any_thread_and_shows_what_it_watches() {
     fn shared(_: &(impl Send + Sync + 'static)) {}
     let name = fresh("watched_shared");
     let watched = pooled(&name);

@@ -22,7 +22,7 @@ use crate::{
 /// A server looks once a second whether the client of a session is still there that waits in its queue.
 const A_LOOK: Duration = Duration::from_secs(1);
 
-/// For how long those wait whose network goes silent: the server hears of nothing else. It must not pass before.
+/// The timeout of the waiters behind a network partition, of which the server learns nothing. It must not expire earlier.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The `wait_timeout` of their sessions, which must not pass between two of their statements.

@@ -36,7 +36,7 @@ fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
 }
 
 #[test]
-fn a_table_whose_statements_are_interrupted_beyond_the_bound_is_not_said_to_be_missing() {
+fn a_table_whose_statements_are_interrupted_beyond_the_bound_is_not_reported_as_missing() {
     let (database, name) = (database_with_fences(), fresh("interrupted_on"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();

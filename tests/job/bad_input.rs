@@ -150,7 +150,7 @@ fn make_due_names_a_missing_privilege_and_a_missing_table() {
 }
 
 #[test]
-fn a_ledger_that_can_not_be_read_for_another_reason_is_not_said_to_be_missing() {
+fn a_ledger_that_can_not_be_read_for_another_reason_is_not_reported_as_missing() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     diesel::sql_query("ALTER TABLE named_lock_ledger DROP COLUMN host").execute(&mut conn).unwrap();

@@ -74,7 +74,7 @@ fn a_failed_run_is_due_again_at_once() {
 }
 
 #[test]
-fn a_failed_run_keeps_its_slot_where_that_was_said() {
+fn a_failed_run_keeps_its_slot_if_so_configured() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("keeps").no_retry_after_failure());
     let start = set_clock(&mut conn, Duration::ZERO);
@@ -95,7 +95,7 @@ fn an_abandoned_run_is_due_again_at_once() {
 }
 
 #[test]
-fn an_abandoned_run_is_due_again_after_the_time_that_was_said() {
+fn an_abandoned_run_is_due_again_after_the_configured_time() {
     let database = database_with_ledger();
     let job = job("waits").at_most_every(HOUR * 24).once_for(1).retry_abandoned_after(HOUR);
     abandon(&job, &database);

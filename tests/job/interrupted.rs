@@ -97,7 +97,7 @@ fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_
 
 /// Also if the query which table is missing would get a wrong result.
 #[test]
-fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_said_to_be_missing() {
+fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_reported_as_missing() {
     let database = database_with_ledger();
     let (proxy, mut conn) = through_a_proxy(&database);
     let job = job("interrupted_on").at_most_every(HOUR);

@@ -181,7 +181,7 @@ fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back
 
 /// A commit that waits for a backup and is killed may have been a rollback. On a server of its own, since all others wait, too.
 #[test]
-fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_run() {
+fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_reported_as_run() {
     let server = Server::start(server().product()).expect("a server");
     let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut backup, mut observer) = (connect(), connect(), connect());
@@ -226,7 +226,7 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_said_to_have_ru
 
 /// Also if nobody tells which error it was.
 #[test]
-fn a_job_whose_end_meets_a_deadlock_has_lost_what_it_wrote_and_is_not_said_to_have_run() {
+fn a_job_whose_end_meets_a_deadlock_has_lost_what_it_wrote_and_is_not_reported_as_run() {
     let database = database_with_ledger();
     end_in_deadlock(&database, &mut database.connect());
 }

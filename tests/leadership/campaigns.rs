@@ -220,7 +220,7 @@ fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
 }
 
 #[test]
-fn a_leadership_can_be_asked_from_any_thread_and_shows_itself() {
+fn a_leadership_can_be_read_from_any_thread_and_shows_itself() {
     fn shared(_: &(impl Send + Sync + 'static)) {}
     let name = fresh("shared");
     let election = candidate(&name);

@@ -13,7 +13,7 @@ pub type Leader = Leadership<DbConnection>;
 /// For a leader that is to lead on. On a busy machine, its pings, which come three times as often, may be seconds late.
 pub const LIMIT: Duration = Duration::from_secs(15);
 
-/// For a leader that goes silent.
+/// For a leader that becomes unreachable.
 pub const SHORT_LIMIT: Duration = Duration::from_secs(5);
 
 pub fn candidate(name: &str) -> Candidate {

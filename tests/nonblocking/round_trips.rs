@@ -19,30 +19,30 @@ struct Counter {
     value: String,
 }
 
-/// What a session has asked its server: statements executed, each of them a round trip; those prepared and those closed, each
+/// What a session has counts its server: statements executed, each of them a round trip; those prepared and those closed, each
 /// one more; and sessions killed.
-type Asked = [i64; 4];
+type Counts = [i64; 4];
 
-async fn asked<C: NamedLockConnection<Db>>(conn: &mut C) -> Asked {
-    let mut asked = [0; 4];
-    for (name, count) in ["Questions", "Com_stmt_prepare", "Com_stmt_close", "Com_kill"].into_iter().zip(&mut asked) {
+async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {
+    let mut counts = [0; 4];
+    for (name, count) in ["Questions", "Com_stmt_prepare", "Com_stmt_close", "Com_kill"].into_iter().zip(&mut counts) {
         let query = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'"));
         *count = query.get_result::<Counter>(conn).await.expect("a counter").value.parse().expect("a number");
     }
-    asked
+    counts
 }
 
 /// What happened between the last two, besides what the counting itself adds.
-fn besides_counting([first, second, third]: [Asked; 3]) -> Asked {
+fn besides_counting([first, second, third]: [Counts; 3]) -> Counts {
     std::array::from_fn(|index| third[index] - second[index] - (second[index] - first[index]))
 }
 
 /// How much `work` adds, on a connection that it has been on before.
-async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Asked {
+async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Counts {
     let mut conn = work(connect().await).await;
-    let counting = [asked(&mut conn).await, asked(&mut conn).await];
+    let counting = [statement_counts(&mut conn).await, statement_counts(&mut conn).await];
     let mut conn = work(conn).await;
-    besides_counting([counting[0], counting[1], asked(&mut conn).await])
+    besides_counting([counting[0], counting[1], statement_counts(&mut conn).await])
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn a_lock_that_is_handed_on_is_one_round_trip() {
     // Each of them counts inside of its closure; between two, the lock is handed on.
     let section = async |followers: usize| {
         let section = locks.with_named_lock(&*name, SOON, async |conn| {
-            let counting = [asked(conn).await, asked(conn).await];
+            let counting = [statement_counts(conn).await, statement_counts(conn).await];
             until("the others to wait", || locks.total_waiting() == followers).await;
             Ok::<_, NamedLockError>(counting)
         });

@@ -206,7 +206,7 @@ fn a_lock_whose_name_only_looks_similar_stays_a_lock() {
 }
 
 #[test]
-fn the_holders_are_asked_without_a_list_and_the_first_in_line_is_none_of_them() {
+fn the_holders_are_queried_without_a_list_and_the_first_in_line_is_none_of_them() {
     let (mut conn, name) = (connect_as(&fresh("nobody"), &[]), fresh("asked"));
     let permits = Permits::new(&name, 3).unwrap();
     let mut asked = |lock: &NamedLock| -> Vec<u64> {

@@ -30,7 +30,7 @@ const LONG_ENOUGH: Duration = Duration::from_secs(3);
 fn under_a_rain_of_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,
-    mut ask: impl FnMut(&mut DbConnection) -> bool,
+    mut query: impl FnMut(&mut DbConnection) -> bool,
 ) {
     let (over, own) = (AtomicBool::new(false), id(conn));
     let (start, mut responded) = (Instant::now(), false);
@@ -44,7 +44,7 @@ fn under_a_rain_of_kill_query(
         });
         let _over = scopeguard::guard((), |()| over.store(true, Ordering::Relaxed));
         while start.elapsed() < LONG_ENOUGH || (!responded && start.elapsed() < PATIENCE) {
-            responded |= ask(conn);
+            responded |= query(conn);
         }
     });
     assert!(responded, "no query ever succeeded");

@@ -175,7 +175,7 @@ fn mariadbs_plugin_has_the_time_that_a_lock_has_been_held() {
 }
 
 #[test]
-fn a_lock_is_asked_whether_it_is_free_and_who_holds_it() {
+fn a_lock_reports_whether_it_is_free_and_who_holds_it() {
     let (name, _) = scoped("asked");
     let mut conn = connect();
     assert!(name.is_free(&mut conn).unwrap());

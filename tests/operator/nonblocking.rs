@@ -36,7 +36,7 @@ async fn see<C: NamedLockConnection<Db>>(conn: &mut C, name: &LockName) -> (bool
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_asked_whether_it_is_free_and_who_holds_it() {
+async fn a_lock_reports_whether_it_is_free_and_who_holds_it() {
     let (name, pool) = (lock_name("asked"), bb8_of(1).await);
     let ask = async || {
         let (name, pool) = (name.clone(), pool.clone());
@@ -123,7 +123,7 @@ async fn an_account_without_the_privileges_gets_the_grant() {
 }
 
 #[tokio::test]
-async fn a_query_that_is_interrupted_is_asked_again() {
+async fn a_query_that_is_interrupted_is_retried() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, expected) = (connect_to(proxy.url()).await, server_report(&mut connect().await).await.unwrap());
     for (statement, times) in [("VERSION()", 1), ("SHOW VARIABLES", 9), ("CONNECTION_ID()", 2)] {

@@ -35,7 +35,7 @@ fn without_its_privilege_the_list_is_an_error_with_the_grant() {
 }
 
 #[test]
-fn one_lock_can_be_asked_without_any_privilege() {
+fn one_lock_can_be_queried_without_any_privilege() {
     let mut conn = connect_as(&fresh("nobody"), &[]);
     let (name, _) = scoped("asked");
     let elsewhere = hold_elsewhere(name.as_str());

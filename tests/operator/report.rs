@@ -28,7 +28,7 @@ pub fn assert_found(report: &ServerReport, topic: Topic, severity: Severity, wha
 }
 
 #[test]
-fn of_a_server_on_its_own_nothing_bad_is_said() {
+fn a_standalone_server_has_no_findings() {
     let report = server_report(&mut connect()).unwrap();
     assert_eq!(report.max_severity(), Severity::Info, "{report}");
     assert_eq!(report.product, if is_mysql() { Product::MySql } else { Product::MariaDb });

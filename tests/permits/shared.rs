@@ -57,7 +57,7 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
                 wait_for_overlap();
                 for _ in 0..5 {
                     let outcome: Outcome<()> = lock.run(&mut conn, |_| {
-                        assert_eq!(running.fetch_sub(1, Ordering::SeqCst), 0, "an exclusive section is not alone");
+                        assert_eq!(running.fetch_sub(1, Ordering::SeqCst), 0, "an exclusive section overlaps another");
                         exclusive.fetch_add(1, Ordering::SeqCst);
                         thread::sleep(Duration::from_millis(3));
                         running.fetch_add(1, Ordering::SeqCst);

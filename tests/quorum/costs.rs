@@ -6,7 +6,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    round_trips::asked,
+    round_trips::statement_counts,
     world::{Manager, PATIENCE, SOON, fresh, wait_until},
 };
 
@@ -32,7 +32,7 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>) {
     let section = || quorum.run(&lock, |_| Ok::<_, QuorumError>(())).expect("a section");
     let counted = || {
         wait_until("the connections to be back", || pools.iter().all(|pool| pool.state().idle_connections == 1));
-        pools.each_ref().map(|pool| asked(&mut pool.get().unwrap()))
+        pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     section();
     let [first, second] = [counted(), counted()];

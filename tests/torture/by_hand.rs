@@ -93,7 +93,7 @@ pub fn acquire_all(locking: Locking, conn: &mut Conn, names: &[String], timeout:
 
 /// Whether it is held then.
 pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> bool {
-    let response = ask_for_lock(locking, conn, name, timeout);
+    let response = request_lock(locking, conn, name, timeout);
     let is_held = matches!(response, Ok(Some(1))) || locking == Locking::ResponsesIgnored;
     // An error says nothing of whether it is.
     if !is_held && !matches!(response, Ok(Some(0))) && locking != Locking::ErrorsTakenForNotHeld {
@@ -103,7 +103,7 @@ pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
 }
 
 /// MySQL rounds the timeout, but keeps to the hint. MariaDB takes the hint for a comment, and reads what is in `/*M! */`.
-fn ask_for_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
+fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
     let millis = timeout.as_micros().div_ceil(1_000);
     let (seconds, longer) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });
     let pause = if locking == Locking::ErrorsTakenForNotHeld { PAUSE } else { "" };

@@ -65,17 +65,17 @@ pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
 }
 
 /// `KILL QUERY` may interrupt some in a row.
-pub fn until_responded<T>(mut ask: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
+pub fn until_responded<T>(mut query: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
     const ATTEMPTS: u32 = 30;
     const AT_ONCE: u32 = 3;
 
-    let mut response = ask();
+    let mut response = query();
     for failed in 1..ATTEMPTS {
         if response.is_ok() {
             break;
         }
         thread::sleep(if failed < AT_ONCE { Duration::ZERO } else { Duration::from_millis(1) });
-        response = ask();
+        response = query();
     }
     response
 }

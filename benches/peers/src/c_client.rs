@@ -120,7 +120,7 @@ pub struct Statement<const COLUMNS: usize> {
 
 impl<const COLUMNS: usize> Statement<COLUMNS> {
     /// Executes it and fetches the response.
-    pub fn ask(&mut self) -> [Option<i64>; COLUMNS] {
+    pub fn query(&mut self) -> [Option<i64>; COLUMNS] {
         // SAFETY: the statement and its connection are never closed, its buffers are static. Both are this thread's
         // only, since a raw pointer is not `Send`.
         unsafe {

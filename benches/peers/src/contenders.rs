@@ -96,8 +96,8 @@ fn c_client(url: &str) -> Contender {
     let mut acquire = conn.prepare(c"SELECT GET_LOCK(?, ?)", &[Parameter::Text(NAME), Parameter::Seconds(&SECONDS)]);
     let mut release = conn.prepare(c"SELECT RELEASE_LOCK(?)", &[Parameter::Text(NAME)]);
     Contender::new("C client, bare", move || {
-        assert_eq!(acquire.ask(), [Some(1)]);
-        assert_eq!(release.ask(), [Some(1)]);
+        assert_eq!(acquire.query(), [Some(1)]);
+        assert_eq!(release.query(), [Some(1)]);
     })
 }
 

@@ -92,11 +92,11 @@ fn run_often(conn: &mut MysqlConnection) {
 /// The least of some times: the first prepares, and what is left of a timeout has a statement of its own on a busy machine.
 fn counted(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
     let count = |_| {
-        let first = asked(conn);
-        let second = asked(conn);
+        let first = statement_counts(conn);
+        let second = statement_counts(conn);
         work(conn);
         let counting = second - first;
-        asked(conn) - second - counting
+        statement_counts(conn) - second - counting
     };
     (0..5).map(count).min().map_or(0.0, f64::from)
 }
@@ -107,7 +107,7 @@ pub struct Counter {
     value: String,
 }
 
-fn asked(conn: &mut MysqlConnection) -> u32 {
+fn statement_counts(conn: &mut MysqlConnection) -> u32 {
     sum(sql_query(COUNTERS).load(conn).expect("counters"))
 }
 

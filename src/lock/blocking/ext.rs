@@ -180,7 +180,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # What it does not promise
     ///
     /// A ping has no time limit. In a network partition, it does not fail. Then this method returns (or resumes a panic of
-    /// `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can ask
+    /// `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can call
     /// [`Watch::silent_for`].
     ///
     /// # Panics
@@ -197,7 +197,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 
-    /// Asks the server whether this session holds the named lock at this moment. One round trip.
+    /// Checks on the server whether this session holds the named lock at this moment. One round trip.
     ///
     /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the
     /// session may be killed right after the response.

@@ -36,7 +36,7 @@ use crate::{
 ///
 /// [The limits of every section](NamedLock::run) apply, and:
 ///
-/// * A guard does not notice by itself that its lock was lost: ask [`still_holds`](Self::still_holds), or use
+/// * A guard does not notice by itself that its lock was lost: call [`still_holds`](Self::still_holds), or use
 ///   [`keep_alive`](Self::keep_alive). `release` reports the loss.
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
@@ -138,7 +138,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         self.held_lock_mut().transaction(work)
     }
 
-    /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
     ///
     /// The lock may be lost right after the response.
     ///
@@ -153,7 +153,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// too long, and notices the loss of the lock.
     ///
     /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a millisecond counts as
-    /// one millisecond. Costs one round trip, which asks for the session's `wait_timeout`.
+    /// one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -30,7 +30,7 @@ use crate::{
 /// Returned by [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). The connection can't be used until
 /// [`into_guard`](Self::into_guard) returns the guard.
 ///
-/// A ping asks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent again.
+/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent again.
 ///
 /// # When the lock is lost
 ///

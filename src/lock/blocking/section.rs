@@ -125,7 +125,7 @@ impl<P: BlockingAccess> HeldLock<P> {
         }
     }
 
-    /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
+    /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
         let (conn, hold) = &mut *self.guarded;

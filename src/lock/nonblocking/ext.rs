@@ -166,7 +166,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         })
     }
 
-    /// Asks the server whether this session holds the named lock at this moment. One round trip.
+    /// Checks on the server whether this session holds the named lock at this moment. One round trip.
     ///
     /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the session may be killed right after the response.
     ///

@@ -100,7 +100,7 @@ impl<P: AsyncAccess> HeldLock<P> {
         }
     }
 
-    /// A section inside this one, over the same locks, as a re-entrant one. Nothing has to be asked.
+    /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
         let waited = self.waited;

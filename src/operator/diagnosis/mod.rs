@@ -181,7 +181,7 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
         Ok(members) => members,
         Err(error) => return vec![unknown(Topic::GroupReplication, "in a Group Replication group", error)],
     };
-    let Some(own) = members.iter().find(|member| member.asked) else { return Vec::new() };
+    let Some(own) = members.iter().find(|member| member.is_own) else { return Vec::new() };
     let count = members.len();
     let unreachable = members.iter().filter(|member| member.state == "UNREACHABLE").count();
     let of = |severity, meaning, advice: &str| vec![finding(Topic::GroupReplication, severity, meaning, advice)];

@@ -23,8 +23,8 @@ fn of(variables: &[(&str, &str)]) -> Variables {
     variables.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
 }
 
-fn member(role: &str, state: &str, asked: bool) -> Member {
-    Member { role: role.into(), state: state.into(), asked }
+fn member(role: &str, state: &str, is_own: bool) -> Member {
+    Member { role: role.into(), state: state.into(), is_own }
 }
 
 #[track_caller]

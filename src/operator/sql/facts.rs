@@ -45,19 +45,19 @@ pub(crate) struct OutdatedTable {
     pub(crate) visible_columns: i64,
 }
 
-/// A member of a group, as the server that was asked sees it.
+/// A member of a group, as the queried server sees it.
 #[derive(QueryableByName)]
 pub(crate) struct Member {
     #[diesel(sql_type = Text)]
     pub(crate) role: String,
     #[diesel(sql_type = Text)]
     pub(crate) state: String,
-    /// Whether it is the server that was asked.
+    /// Whether it is the queried server.
     #[diesel(sql_type = Bool)]
-    pub(crate) asked: bool,
+    pub(crate) is_own: bool,
 }
 
-/// Asks for all of it. What this account may not see is an error in its place.
+/// Queries all facts. What this account may not see is an error in its place.
 pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> {
     let version = version::<D, C>(conn).await?;
     let variables = variables::<D, C>(conn, VARIABLES).await?;
@@ -138,7 +138,7 @@ async fn sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<Str
 async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Member>, OperatorError> {
     // Of a server that has not joined since its start there is one row, without an id.
     const QUERY: &str = "
-        SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS asked
+        SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS is_own
         FROM performance_schema.replication_group_members";
     query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, QUERY).await
 }

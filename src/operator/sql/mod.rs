@@ -134,7 +134,7 @@ impl Version {
     }
 }
 
-/// To be asked before queries whose results may have many rows.
+/// To be called before queries whose results may have many rows.
 ///
 /// # Errors
 ///

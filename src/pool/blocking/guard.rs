@@ -113,7 +113,7 @@ where
         self.entered_mut().held_lock.transaction(work)
     }
 
-    /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
     ///
     /// # Errors
     ///

@@ -207,9 +207,9 @@ pub(super) struct Holder {
 
 pub(super) type PendingConfirmations = Group<Holder>;
 
-/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it asks by itself.
+/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it queries the server itself.
 const MAX_UNCONFIRMED_TIME: Duration = Duration::from_millis(5);
-/// After this, it asks again, if no connection was idle, or the response decided nothing.
+/// After this, it retries, if no connection was idle, or the response decided nothing.
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// One response for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
 const MAX_UNCONFIRMED: u32 = 7;
@@ -220,7 +220,7 @@ pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> 
 }
 
 /// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind it, because any session
-/// may ask for the holder of a lock.
+/// can query the holder of a lock.
 pub(super) fn wait_for_confirmation<M>(
     member: &Member<Holder>,
     name: &LockName,

@@ -88,7 +88,7 @@ use crate::{
 /// * A connection that died in the pool is replaced only if the pool notices: by its test at check-out, or by its manager's `has_broken`, as
 ///   with Diesel's manager. Otherwise, the pool hands out the dead connection again and again, as [`Broken`](NamedLockError::Broken).
 /// * On MySQL, a transaction that raw SQL began and left open is handed off with the lock, even if the pool's manager is [`CleanSessions`]: the
-///   next section reads what is not committed, and its own `BEGIN` commits it. To ask MySQL for it would cost each hand-off one more
+///   next section reads what is not committed, and its own `BEGIN` commits it. To check that on MySQL would cost each hand-off one more
 ///   statement. On MariaDB it is noticed, and the lock is released instead, unless the pool confirms in groups.
 /// * A section over several locks ([`NamedLock::all_of`]) queues for each lock, but takes part in no hand-off. Nor does a section with an
 ///   [idle limit](NamedLock::idle_limit).
@@ -342,8 +342,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// By default, each hand-off waits for the server's response that the session still holds the lock. That is one round trip during which the
     /// lock is not used. With group confirmation, a section whose closure returns `Ok` within 5 ms hands off the lock at once, and **returns
     /// as soon as it is proven that the lock was held to its end**. The proof is a later response: a session that holds the lock after several
-    /// hand-offs has held it through all of them. At least every eighth hand-off asks, and so does the release. After 5 ms without a proof,
-    /// the section itself asks on an idle connection of the pool, so that it does not wait for a long section behind it.
+    /// hand-offs has held it through all of them. At least every eighth hand-off queries the server, and so does the release. After 5 ms without a proof,
+    /// the section itself sends that query on an idle connection of the pool, so that it does not wait for a long section behind it.
     ///
     /// `Ok` means the same as always. Group confirmation is off by default, because of its costs:
     ///
@@ -352,7 +352,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// * The next closure may start on a session that has already lost the lock. Its section returns [`Lost`](crate::NamedLockError::Lost),
     ///   too, but only after the closure has run.
     /// * On MariaDB, too, a transaction that raw SQL began and left open may reach the next section.
-    /// * If the pool has no idle connection, a section waits until the sections behind it have asked, even if one of them is long. If one of
+    /// * If the pool has no idle connection, a section waits until the sections behind it have sent the query, even if one of them is long. If one of
     ///   them waits for a guard or a permit that the first section's thread holds, both wait until a timeout.
     /// * If a closure replaces its connection by another one, a later section gets the error.
     /// * If a closure releases the lock by hand, and a later closure of the same turn acquires it by hand, nothing notices.

@@ -28,7 +28,7 @@ pub(super) struct PooledSection<'a, M: ManageConnection> {
     options: &'a NamedLockPoolBuilder<M>,
     lock: &'a NamedLock,
     request: Request,
-    spent: Waited,
+    waits: Waited,
 }
 
 impl<'a, M> PooledSection<'a, M>
@@ -38,7 +38,7 @@ where
 {
     pub(super) fn new(locks: &'a NamedLockPool<M>, lock: &'a NamedLock) -> Result<Self, NamedLockError> {
         let (queue, options) = (&locks.0.queue, &locks.0.options);
-        Ok(Self { queue, options, lock, request: lock.request()?, spent: Waited::default() })
+        Ok(Self { queue, options, lock, request: lock.request()?, waits: Waited::default() })
     }
 
     /// Runs `work` when it is its turn and the lock is held.
@@ -69,7 +69,7 @@ where
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
             self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_failure(names, error))?;
-        let (pooled, ()) = pooled.run(|held_lock| hand_offs.report_waited(names, held_lock.waited(), self.spent));
+        let (pooled, ()) = pooled.run(|held_lock| hand_offs.report_waited(names, held_lock.waited(), self.waits));
         Ok(pooled)
     }
 
@@ -83,10 +83,10 @@ where
         };
         let turn_of = |name| self.wait_for_turn(name, false).map(|(turn, _)| turn);
         let other_turns = others.iter().map(turn_of).collect::<Result<Vec<_>, _>>()?;
-        self.spent.in_queue = self.request.deadline.elapsed();
+        self.waits.in_queue = self.request.deadline.elapsed();
         let (held_lock, count, confirmations) = match hand_off.map(ScopeGuard::into_inner) {
             Some(Held { conn, hold, count, confirmations }) => {
-                (section::resume(Owned(conn), hold, self.spent.in_queue), count, confirmations)
+                (section::resume(Owned(conn), hold, self.waits.in_queue), count, confirmations)
             }
             None => (self.begin(turn.iter().chain(&other_turns))?, HandOffCount::new(), None),
         };
@@ -116,16 +116,16 @@ where
 
     fn check_out(&mut self) -> Result<PooledConnection<M>, NamedLockError> {
         let (pool, deadline) = (&self.options.pool, self.request.deadline);
-        let (limit, asked) = (self.checkout_limit(), Instant::now());
+        let (limit, start) = (self.checkout_limit(), Instant::now());
         let conn = match pool.get_timeout(limit) {
             // r2d2's limit does not cover its test of a connection, which hangs on a dead one.
-            Ok(_) if asked.elapsed().saturating_sub(limit) > OVERDUE_AFTER => {
+            Ok(_) if start.elapsed().saturating_sub(limit) > OVERDUE_AFTER => {
                 Err("the pool's test of a connection took too long".into())
             }
             conn => conn.map_err(Box::from),
         };
-        self.spent.in_checkout += asked.elapsed();
-        conn.map_err(|source| self.spent.no_connection(&self.lock.names()[0], deadline, source))
+        self.waits.in_checkout += start.elapsed();
+        conn.map_err(|source| self.waits.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was restarted.
@@ -149,7 +149,7 @@ where
                 Err((_, NamedLockError::Broken { .. })) if others > 0 && !deadline.has_expired() => {
                     others -= 1;
                 }
-                Err((mut conn, error)) => return Err(self.spent.add_to(section::with_holder(error, &mut *conn))),
+                Err((mut conn, error)) => return Err(self.waits.add_to(section::with_holder(error, &mut *conn))),
             }
         }
     }

@@ -86,7 +86,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
         async move { scope.run(pin!(transaction(self.pooled.held_lock.conn(), work))).await }
     }
 
-    /// Asks the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
     ///
     /// If the future is dropped, the connection is marked broken.
     ///

@@ -129,7 +129,7 @@ const HAS_TURN: &str = "a lock that is handed off is in its turn";
 /// If this value is dropped, the session is killed if it still holds its lock. Otherwise, the server would finish the running statement before
 /// it notices that the connection is closed.
 ///
-/// The id comes from the server itself, which is asked whether that session holds the lock. So it can't be another session behind a proxy. It
+/// The id comes from the server itself, which also confirms that this session holds the lock. So it can't be another session behind a proxy. It
 /// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
 pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     /// `None` once it is disarmed.

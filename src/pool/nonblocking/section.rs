@@ -41,13 +41,13 @@ pub(super) struct PooledSection<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
     request: Request,
-    spent: Waited,
+    waits: Waited,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     pub(super) fn new(locks: &NamedLockPool<P, DB>, lock: NamedLock) -> Result<Self, NamedLockError> {
         let request = lock.request()?;
-        Ok(Self { shared: locks.0.clone(), lock, request, spent: Waited::default() })
+        Ok(Self { shared: locks.0.clone(), lock, request, waits: Waited::default() })
     }
 
     /// Runs `work` when it is its turn and the lock is held.
@@ -86,7 +86,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
         let pooled = pooled.inspect_err(|error| hand_offs.report_failure(names, error))?;
-        hand_offs.report_waited(names, pooled.held_lock.waited(), self.spent);
+        hand_offs.report_waited(names, pooled.held_lock.waited(), self.waits);
         Ok(pooled)
     }
 
@@ -100,10 +100,10 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         for index in 1..self.lock.names().len() {
             other_turns.push(self.wait_for_turn(index, false).await?.0);
         }
-        self.spent.in_queue = self.request.deadline.elapsed();
+        self.waits.in_queue = self.request.deadline.elapsed();
         let mut turns = (turn, other_turns);
         let (held_lock, count) = match hand_off {
-            Some(HandOff { armed, count }) => (HeldLock::resume(armed, self.spent.in_queue), count),
+            Some(HandOff { armed, count }) => (HeldLock::resume(armed, self.waits.in_queue), count),
             None => (self.begin(&mut turns).await?, HandOffCount::new()),
         };
         let (turn, other_turns) = turns;
@@ -132,11 +132,11 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
 
     async fn check_out(&mut self) -> Result<P::Connection, NamedLockError> {
         let deadline = self.request.deadline;
-        let asked = Instant::now();
+        let start = Instant::now();
         let conn = timeout(checkout_limit(deadline, Duration::MAX), self.shared.pool.get()).await;
-        self.spent.in_checkout += asked.elapsed();
+        self.waits.in_checkout += start.elapsed();
         let conn = conn.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        conn.map_err(|source| self.spent.no_connection(&self.lock.names()[0], deadline, source))
+        conn.map_err(|source| self.waits.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
@@ -155,7 +155,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
                 others -= 1;
                 drop(failure.into_parts());
             } else {
-                return Err(self.spent.add_to(failure.with_holder().await.into_parts().1));
+                return Err(self.waits.add_to(failure.with_holder().await.into_parts().1));
             }
         }
     }

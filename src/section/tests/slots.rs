@@ -43,12 +43,12 @@ fn assert_slots(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
     assert_promise(play, case, work, ended);
     let is_confirmed = |name: &&&str| Trace { name, exchanges: &play.exchanges }.is_confirmed();
     let confirmed = case.names[1..].iter().filter(is_confirmed).count();
-    let asked =
+    let requested =
         play.exchanges.iter().any(|exchange| matches!(exchange, Exchange::GetLock(..) | Exchange::GetLocks(..)));
     let is_enough = match case.slots {
         Some(Wanted::Some(wanted)) => confirmed >= wanted,
         // The outer section has all slots, if the server says so.
-        _ if case.reentrant && !asked => is_confirmed(&&case.names[0]),
+        _ if case.reentrant && !requested => is_confirmed(&&case.names[0]),
         _ => confirmed == case.names.len() - 1 && is_confirmed(&&case.names[0]),
     };
     let is_ok = matches!(ended, Ended::Ran(None));

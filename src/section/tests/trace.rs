@@ -26,7 +26,7 @@ impl Trace<'_> {
     }
 
     /// The response, if the lock was requested.
-    pub(super) fn asked_for(&self, exchange: &Exchange) -> Option<Option<acquire::Response>> {
+    pub(super) fn acquire_response(&self, exchange: &Exchange) -> Option<Option<acquire::Response>> {
         match exchange {
             Exchange::GetLock(name, response) if name == self.name => Some(*response),
             Exchange::GetLocks(names, response) => {
@@ -66,7 +66,7 @@ impl Trace<'_> {
         let (mut free, mut holder, mut under_pseudo_id, mut granted_to) = (true, None, false, None);
         let mut first = self.name;
         for (at, exchange) in self.exchanges.iter().enumerate() {
-            match (self.asked_for(exchange), exchange) {
+            match (self.acquire_response(exchange), exchange) {
                 (Some(Some(Busy | HeldBefore(_))), _) => {}
                 (Some(response), _) => {
                     free = false;
@@ -100,15 +100,15 @@ impl Trace<'_> {
     pub(super) fn was_granted(&self) -> bool {
         self.exchanges
             .iter()
-            .any(|exchange| matches!(self.asked_for(exchange), Some(Some(acquire::Response::Granted(_)))))
+            .any(|exchange| matches!(self.acquire_response(exchange), Some(Some(acquire::Response::Granted(_)))))
     }
 
     pub(super) fn was_granted_elsewhere(&self) -> bool {
         let is_elsewhere = |response| matches!(response, Some(acquire::Response::Granted(session)) if session != OWN);
-        self.exchanges.iter().filter_map(|exchange| self.asked_for(exchange)).any(is_elsewhere)
+        self.exchanges.iter().filter_map(|exchange| self.acquire_response(exchange)).any(is_elsewhere)
     }
 
-    /// An outer section's: it was seen to be held by the session that asked, before anything was requested.
+    /// An outer section's: it was seen to be held by the querying session, before anything was requested.
     pub(super) fn is_outer(&self) -> bool {
         let first = self.exchanges.iter().find(|exchange| self.is_of(exchange));
         matches!(first, Some(Exchange::WhoHolds(_, Some(found))) if found.is_own_session())

@@ -23,12 +23,12 @@ pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
 /// Asks again after an error. No function: its closure would make the futures of callers with any connection not `Send`.
 macro_rules! until_responded {
-    ($ask:expr) => {{
+    ($query:expr) => {{
         // `KILL` may interrupt so many attempts in a row.
         let mut left = 30;
         loop {
             left -= 1;
-            match $ask {
+            match $query {
                 Err(_) if left > 0 => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
                 response => break response,
             }

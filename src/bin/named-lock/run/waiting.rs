@@ -13,7 +13,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// Tells who holds the lock, and for how long, at ever longer intervals until it is aborted.
 ///
-/// It asks on connections of its own: the other one stands in the server's queue.
+/// It uses connections of its own, because the main one is waiting in the server's queue.
 pub async fn report(address: Address, lock: NamedLock) {
     if let Err(failure) = report_for_ever(&address, &lock).await {
         complain_aside(format!("waiting for `{}`; could not determine its holder: {}", lock.names()[0], failure.text));

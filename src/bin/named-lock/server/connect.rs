@@ -65,7 +65,7 @@ impl Address {
     }
 }
 
-/// Bounds queries that would wait without end for a silent server or a locked table.
+/// Bounds queries that would wait without end for an unresponsive server or a locked table.
 pub async fn in_time<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
     timeout(RESPONSE_LIMIT, queries).await.map_err(|_| Failure::no_response())
 }

@@ -64,7 +64,7 @@ impl Model for Scenario {
                 state.faults_left -= 1;
                 state.server.stop_waiting(client);
                 let interrupted = state.phases[client].statement(self.is_exclusive(client)).unwrap();
-                state.phases[client] = Phase::Asking(interrupted);
+                state.phases[client] = Phase::Querying(interrupted);
             }
             What::Kill => {
                 state.faults_left -= 1;

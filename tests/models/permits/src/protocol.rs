@@ -29,7 +29,7 @@ impl Scenario {
             Phase::Reentering => self.reenter(state, client),
             Phase::Releasing => self.release(state, client, End::Ok),
             Phase::Cleaning(end) => self.release(state, client, end),
-            Phase::Asking(interrupted) => self.after_query(state, client, interrupted),
+            Phase::Querying(interrupted) => self.after_query(state, client, interrupted),
             Phase::Ended(End::Ok) if self.endless => Phase::Idle,
             Phase::Ended(_) => phase,
         };
@@ -145,10 +145,10 @@ impl Scenario {
     /// A client learns of its session's death by its next statement.
     fn after_death(&self, phase: Phase) -> Phase {
         match phase {
-            Phase::Reentering | Phase::Asking(Interrupted::Reentry) => Phase::Working,
+            Phase::Reentering | Phase::Querying(Interrupted::Reentry) => Phase::Working,
             Phase::Working if self.has(Flaw::DeadEndsOk) => Phase::Ended(End::Ok),
             Phase::Working | Phase::Releasing | Phase::Cleaning(End::Lost) => Phase::Ended(End::Lost),
-            Phase::Asking(Interrupted::Release | Interrupted::Cleaning(End::Lost)) => Phase::Ended(End::Lost),
+            Phase::Querying(Interrupted::Release | Interrupted::Cleaning(End::Lost)) => Phase::Ended(End::Lost),
             Phase::Ended(_) => phase,
             _ => Phase::Ended(End::Failed),
         }

@@ -37,7 +37,7 @@ pub enum Phase {
     /// The section is over, and its release runs, lock by lock. The session held all its locks when the release began.
     Releasing,
     /// After its statement was interrupted, asks which locks the session holds.
-    Asking(Interrupted),
+    Querying(Interrupted),
     /// Releases what the session holds, lock by lock, and then ends.
     Cleaning(End),
     Ended(End),
@@ -91,7 +91,7 @@ impl Phase {
     }
 
     pub fn is_section(self) -> bool {
-        matches!(self, Self::Working | Self::Reentering | Self::Asking(Interrupted::Reentry))
+        matches!(self, Self::Working | Self::Reentering | Self::Querying(Interrupted::Reentry))
     }
 
     /// Returns what a `KILL QUERY` interrupts now.
@@ -104,7 +104,7 @@ impl Phase {
             Self::Releasing => Some(Interrupted::Release),
             Self::Cleaning(end) => Some(Interrupted::Cleaning(end)),
             // A query that is interrupted is asked again.
-            Self::Busy | Self::Working | Self::Asking(_) | Self::Ended(_) => None,
+            Self::Busy | Self::Working | Self::Querying(_) | Self::Ended(_) => None,
         }
     }
 }

@@ -24,7 +24,7 @@ pub struct Process {
     pub clock: Tick,
     /// Whether one of them became a member.
     pub has_joined: bool,
-    pub fixture: Fixture,
+    pub stage: Stage,
     /// To each node, in the client's order.
     pub links: Vec<Link>,
     pub attempts_left: u8,
@@ -35,7 +35,7 @@ pub struct Process {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Fixture {
+pub enum Stage {
     Acquiring,
     Working,
     Releasing,
@@ -89,7 +89,7 @@ impl Process {
             membership: None,
             clock: 0,
             has_joined: false,
-            fixture: Fixture::Paused,
+            stage: Stage::Paused,
             links: links(&scenario.clients[client]),
             attempts_left: scenario.attempts,
             confirmed: NodeSet::default(),
@@ -103,15 +103,15 @@ impl Process {
 
     /// Returns whether there is nothing that the client will still do.
     pub fn is_settled(&self) -> bool {
-        match self.fixture {
-            Fixture::Paused => self.attempts_left == 0,
-            Fixture::Ended(_) => true,
+        match self.stage {
+            Stage::Paused => self.attempts_left == 0,
+            Stage::Ended(_) => true,
             _ => false,
         }
     }
 
     pub fn is_running(&self) -> bool {
-        matches!(self.fixture, Fixture::Acquiring | Fixture::Working | Fixture::Releasing)
+        matches!(self.stage, Stage::Acquiring | Stage::Working | Stage::Releasing)
     }
 
     /// Returns the nodes that count.

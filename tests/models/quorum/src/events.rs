@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use crate::{
-    client::{Fixture, Link, Pending, Process, Session, Tick},
+    client::{Link, Pending, Process, Session, Stage, Tick},
     quorum::protocol::{Order, Response},
     scenario::{Client, Fault, Flaw, Scenario, Server},
     server::Owner,
@@ -87,7 +87,7 @@ impl Model for Scenario {
         match event {
             Event::Client(client, what) => self.happen(&mut state, client, what),
             Event::Server(server, Change::GhostEnds) => state.hosts[server].owner = None,
-            Event::Server(server, Change::GhostAcquires(client)) => state.execute_stray(self, server, client),
+            Event::Server(server, Change::GhostAcquires(client)) => state.execute_late(self, server, client),
             Event::Server(server, Change::Restart) => state.hosts[server].is_down = false,
             Event::Server(server, Change::Crash) => state.crash(server),
             Event::Server(server, Change::Swap) => state.swapped = Some(server),
@@ -124,15 +124,15 @@ impl Scenario {
     }
 
     fn of_client(&self, state: &State, client: &Process, may_happen: &mut impl FnMut(What)) {
-        match client.fixture {
-            Fixture::Paused if client.attempts_left > 0 => may_happen(What::Start),
-            Fixture::Working => {
+        match client.stage {
+            Stage::Paused if client.attempts_left > 0 => may_happen(What::Start),
+            Stage::Working => {
                 may_happen(What::Finish(None));
                 if self.roll_back {
                     client.held().iter().for_each(|node| may_happen(What::Finish(Some(node))));
                 }
             }
-            Fixture::Releasing if self.hurry && client.protocol.clone().hurry().is_some() => may_happen(What::Hurry),
+            Stage::Releasing if self.hurry && client.protocol.clone().hurry().is_some() => may_happen(What::Hurry),
             _ => {}
         }
         if client.is_running() && self.may_fault(state, Fault::Death) {
@@ -168,23 +168,23 @@ impl Scenario {
             may_happen(What::Kill(node));
         }
         // Nobody needs the response unless there is a newcomer.
-        if (is_alive || self.has(Flaw::UnaskedResponses) && link.session == Session::Dead)
+        if (is_alive || self.has(Flaw::UnqueriedResponds) && link.session == Session::Dead)
             && client.has_newcomer()
             && link.order == Pending::Nothing
         {
             may_happen(What::Ping(node));
         }
-        let is_member = client.fixture == Fixture::Working && client.held().contains(node);
+        let is_member = client.stage == Stage::Working && client.held().contains(node);
         if is_member && self.joins > 0 && self.may_fault(state, Fault::Silence) {
             may_happen(What::FallSilent(node));
         }
         let may_join = state.joins_left > 0 && !self.is_unreachable(state, link);
-        if may_join && client.fixture == Fixture::Working && link.session == Session::None {
+        if may_join && client.stage == Stage::Working && link.session == Session::None {
             may_happen(What::Join(node));
         }
         let is_in_place = link.order == Pending::Order(Order::Release) && link.session == Session::Dead;
         let is_free = state.hosts[state.server_of(link.name)].owner.is_none();
-        if self.has(Flaw::JoinsAtTheEnd) && client.fixture == Fixture::Releasing && may_join && is_in_place && is_free {
+        if self.has(Flaw::JoinsAtTheEnd) && client.stage == Stage::Releasing && may_join && is_in_place && is_free {
             may_happen(What::JoinAtTheEnd(node));
         }
     }
@@ -248,7 +248,7 @@ fn may_be_out(client: &Process, node: usize) -> bool {
     let link = client.links[node];
     match link.order {
         Pending::Nothing if link.session == Session::None => false,
-        Pending::Nothing => client.fixture == Fixture::Working || client.held().contains(node),
+        Pending::Nothing => client.stage == Stage::Working || client.held().contains(node),
         Pending::Order(_) | Pending::Response(_) | Pending::Holds(_) => true,
     }
 }

@@ -1,7 +1,7 @@
 //! What each fault changes, and what a session leaves behind.
 
 use crate::{
-    client::{End, Fixture, Pending, Session},
+    client::{End, Pending, Session, Stage},
     quorum::protocol::Order,
     scenario::{Client, Flaw, Scenario, Server},
     server::{Host, Owner},
@@ -31,7 +31,7 @@ impl State {
         for node in self.clients[client].nodes() {
             self.give_up(client, node);
         }
-        self.end(scenario, client, Fixture::Ended(End::Died));
+        self.end(scenario, client, Stage::Ended(End::Died));
     }
 
     /// The client doesn't know what becomes of the session, of its lock, or of the order that was on its way.
@@ -45,11 +45,11 @@ impl State {
     }
 
     /// An order of a session that was given up is executed after all.
-    pub fn execute_stray(&mut self, scenario: &Scenario, server: Server, client: Client) {
+    pub fn execute_late(&mut self, scenario: &Scenario, server: Server, client: Client) {
         let host = &mut self.hosts[server];
         host.strays[client] -= 1;
         host.owner = Some(Owner::Ghost);
-        if scenario.has(Flaw::GrantIsAnResponse) {
+        if scenario.has(Flaw::GrantIsAResponse) {
             let of_server = |node: &usize| self.clients[client].links[*node].name == server;
             self.clients[client]
                 .nodes()

@@ -59,7 +59,7 @@ fn clients_with_orders_of_their_own_deadlock() {
 }
 
 #[test]
-fn a_client_that_comes_back_to_a_node_that_was_out_deadlock() {
+fn a_client_that_comes_back_to_a_node_that_was_out_deadlocks() {
     let flaw = Some(Flaw::SkippedComesLast);
     for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario { flaw, faults: 2, kinds: &[Crash, Silence], ..Scenario::new(2, 3) });
@@ -77,13 +77,13 @@ fn a_node_that_is_acquired_in_a_section_proves_nothing_by_itself() {
 /// The session of a node that was out acquires the lock after all, while another session with the node is a member.
 #[test]
 fn a_grant_is_no_response_that_the_members_session_holds_the_lock() {
-    let flaw = Some(Flaw::GrantIsAnResponse);
+    let flaw = Some(Flaw::GrantIsAResponse);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], joins: 1, ..Scenario::new(2, 3) });
 }
 
 #[test]
 fn a_member_that_could_not_be_queried_has_not_responded() {
-    let flaw = Some(Flaw::UnaskedResponses);
+    let flaw = Some(Flaw::UnqueriedResponds);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill], joins: 1, ..Scenario::new(2, 3) });
 }
 

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use crate::{
-    client::{End, Fixture, Link, Pending, Process, Session},
+    client::{End, Link, Pending, Process, Session, Stage},
     quorum::protocol::Order,
     scenario::{Client, Fault, Scenario},
     server::Owner,
@@ -18,7 +18,7 @@ pub const OK_IS_CONFIRMED: &str =
 pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the required node is alive, one runs at a time";
 pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
-pub const OUT_IS_OUT: &str = "a node that was out is not asked again in the attempt";
+pub const OUT_IS_OUT: &str = "a node that was out is not used again in the attempt";
 pub const NO_DEADLOCK: &str = "clients don't deadlock";
 pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
@@ -38,7 +38,7 @@ impl Scenario {
             }),
             Claim::always(NOTHING_HELD, |_, state| state.numbers().all(|client| is_clean(state, client))),
             Claim::always(HELD_IS_OWNED, |_, state| state.numbers().all(|client| owns_held(state, client))),
-            Claim::always(OUT_IS_OUT, |_, state| state.clients.iter().all(asks_sessions)),
+            Claim::always(OUT_IS_OUT, |_, state| state.clients.iter().all(orders_go_to_sessions)),
             Claim::always(NO_DEADLOCK, |_, state| state.numbers().all(|client| !is_in_deadlock(state, client))),
             Claim::eventually(EVERYBODY_ENDS, |_, state| state.is_over()),
         ];
@@ -100,7 +100,7 @@ impl Scenario {
         ];
         if self.faults > 1 {
             sights.push(Claim::sometimes("a client pauses", |_, state| {
-                any(state, |client| client.fixture == Fixture::Paused)
+                any(state, |client| client.stage == Stage::Paused)
             }));
             sights.push(Claim::sometimes("sections overlap", |_, state| any(state, |client| client.overlapped != 0)));
         }
@@ -139,7 +139,7 @@ fn any(state: &State, what: impl Fn(&Process) -> bool) -> bool {
 }
 
 fn ended(state: &State, end: End) -> bool {
-    any(state, |client| client.fixture == Fixture::Ended(end))
+    any(state, |client| client.stage == Stage::Ended(end))
 }
 
 fn all_ok(_: &Scenario, state: &State) -> bool {
@@ -147,7 +147,7 @@ fn all_ok(_: &Scenario, state: &State) -> bool {
 }
 
 fn is_ok(client: &Process) -> bool {
-    client.fixture == Fixture::Ended(End::Ok)
+    client.stage == Stage::Ended(End::Ok)
 }
 
 /// Said once more, so that a mistake in the crate's own rules is found, too.
@@ -163,7 +163,7 @@ fn ends_without_a_node(client: &Process) -> bool {
 fn works_with_required(scenario: &Scenario, client: &Process) -> bool {
     let is_alive = |node: usize| matches!(client.links[node].session, Session::Alive(_));
     let is_member = |node: &usize| client.held().contains(*node);
-    client.fixture == Fixture::Working && scenario.required.filter(is_member).is_some_and(is_alive)
+    client.stage == Stage::Working && scenario.required.filter(is_member).is_some_and(is_alive)
 }
 
 fn is_clean(state: &State, client: Client) -> bool {
@@ -178,14 +178,14 @@ fn owns_held(state: &State, client: Client) -> bool {
     let is_settled = |node: &usize| matches!(process.links[*node].order, Pending::Nothing | Pending::Holds(_));
     process.nodes().filter(|node| held.contains(*node)).filter(is_settled).all(|node| {
         match process.links[node].session {
-            Session::None => process.fixture != Fixture::Working,
+            Session::None => process.stage != Stage::Working,
             Session::Alive(_) => state.owns(client, node),
             Session::Dead => true,
         }
     })
 }
 
-fn asks_sessions(client: &Process) -> bool {
+fn orders_go_to_sessions(client: &Process) -> bool {
     client.links.iter().all(|link| match link.order {
         Pending::Order(Order::Acquire | Order::Wait) => link.session != Session::None,
         _ => true,
@@ -207,7 +207,7 @@ fn is_in_deadlock(state: &State, client: Client) -> bool {
 /// Releases some of what it holds, before it has worked.
 fn backs_off(client: &Process) -> bool {
     let releases = client.links.iter().any(|link| link.order == Pending::Order(Order::Release));
-    client.fixture == Fixture::Acquiring && releases && !(client.protocol.held() - client.protocol.asked()).is_empty()
+    client.stage == Stage::Acquiring && releases && !(client.protocol.held() - client.protocol.pending()).is_empty()
 }
 
 fn waits_holding(client: &Process) -> bool {
@@ -216,7 +216,7 @@ fn waits_holding(client: &Process) -> bool {
 
 /// Releases the first member, and has not heard yet of another one.
 fn hurries(client: &Process) -> bool {
-    let asked = client.protocol.asked();
-    let asks_first = client.protocol.held().lowest().is_some_and(|first| asked.contains(first));
-    client.fixture == Fixture::Releasing && asked.len() > 1 && asks_first
+    let pending = client.protocol.pending();
+    let releases_first = client.protocol.held().lowest().is_some_and(|first| pending.contains(first));
+    client.stage == Stage::Releasing && pending.len() > 1 && releases_first
 }

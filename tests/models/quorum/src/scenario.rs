@@ -68,9 +68,9 @@ pub enum Flaw {
     /// Responses to queries from before the grant prove it, too.
     OldResponsesProve,
     /// The session's grant is taken for a response that the member's session holds the lock, even if that is another session.
-    GrantIsAnResponse,
+    GrantIsAResponse,
     /// A member that could not be queried is taken for one that has responded.
-    UnaskedResponses,
+    UnqueriedResponds,
     /// A session that takes the place of a member's while the others are released is released like it.
     JoinsAtTheEnd,
     /// A node is whatever server its name leads to.

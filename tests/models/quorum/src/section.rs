@@ -1,7 +1,7 @@
 //! The section: from the grant to the release.
 
 use crate::{
-    client::{Fixture, Pending, Session, Tick},
+    client::{Pending, Session, Stage, Tick},
     quorum::{
         membership::Membership,
         node_set::NodeSet,
@@ -15,7 +15,7 @@ impl State {
     /// The closure begins. The nodes whose sessions were lost before are no members.
     pub fn work(&mut self, scenario: &Scenario, client: Client) {
         for other in 0..self.clients.len() {
-            if self.clients[other].fixture == Fixture::Working {
+            if self.clients[other].stage == Stage::Working {
                 self.clients[other].overlapped |= 1 << client;
                 self.clients[client].overlapped |= 1 << other;
             }
@@ -24,7 +24,7 @@ impl State {
         let held = process.protocol.held();
         let members: NodeSet = held.iter().filter(|node| process.links[*node].session != Session::None).collect();
         process.membership = Some(Membership::new(scenario.rules(client), members));
-        process.fixture = Fixture::Working;
+        process.stage = Stage::Working;
         for (node, link) in process.links.iter_mut().enumerate() {
             if !held.contains(node) {
                 link.session = Session::None;
@@ -76,7 +76,7 @@ impl State {
 
     /// What came of [`join`](Self::join).
     pub fn hear_newcomer(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
-        if response == Response::Done && scenario.has(Flaw::GrantIsAnResponse) {
+        if response == Response::Done && scenario.has(Flaw::GrantIsAResponse) {
             self.hear_response(client, node, None);
         }
         let process = &mut self.clients[client];
@@ -105,7 +105,7 @@ impl State {
             }
         }
         let process = &mut self.clients[client];
-        (process.fixture, process.membership, process.clock) = (Fixture::Releasing, None, 0);
+        (process.stage, process.membership, process.clock) = (Stage::Releasing, None, 0);
         let step = process.protocol.finish(members, to_roll_back);
         self.follow(scenario, client, step);
     }

@@ -1,7 +1,7 @@
 //! A moment of a run: the servers, the clients, and what the claims need to remember.
 
 use crate::{
-    client::{Fixture, Link, Pending, Process, Session},
+    client::{Link, Pending, Process, Session, Stage},
     scenario::{Client, Fault, Flaw, Scenario, Server},
     server::{Host, Owner},
 };
@@ -47,17 +47,17 @@ impl State {
 
     /// Makes states equal whose difference doesn't matter.
     pub fn normalise(&mut self, scenario: &Scenario) {
-        let may_join = |client: &Process| self.joins_left > 0 && client.fixture != Fixture::Releasing;
+        let may_join = |client: &Process| self.joins_left > 0 && client.stage != Stage::Releasing;
         if !self.clients.iter().any(|client| !client.is_settled() && (client.may_connect() || may_join(client))) {
             self.hosts.iter_mut().for_each(|host| host.is_down = false);
         }
         for client in &mut self.clients {
-            let is_asked = client.links.iter().any(|link| matches!(link.order, Pending::Holds(_)));
-            if !is_asked && !client.has_newcomer() {
+            let is_queried = client.links.iter().any(|link| matches!(link.order, Pending::Holds(_)));
+            if !is_queried && !client.has_newcomer() {
                 client.clock = 0;
             }
         }
-        if !scenario.has(Flaw::GrantIsAnResponse) {
+        if !scenario.has(Flaw::GrantIsAResponse) {
             for host in &mut self.hosts {
                 host.strays = [host.strays.iter().sum(), 0, 0];
             }
@@ -90,10 +90,10 @@ impl State {
     }
 
     /// Clients that differ have different keys, nearly always. If not, they stay as they are.
-    fn key(&self, client: Client) -> (Fixture, u8, u64) {
+    fn key(&self, client: Client) -> (Stage, u8, u64) {
         let process = &self.clients[client];
         let held = process.held();
         let add = |code, (node, link): (usize, &Link)| code << 9 | link.code() << 1 | u64::from(held.contains(node));
-        (process.fixture, process.attempts_left, process.links.iter().enumerate().fold(0, add))
+        (process.stage, process.attempts_left, process.links.iter().enumerate().fold(0, add))
     }
 }

@@ -1,7 +1,7 @@
 //! The orders of the protocol, and what comes of them.
 
 use crate::{
-    client::{End, Fixture, Pending, Session},
+    client::{End, Pending, Session, Stage},
     quorum::{
         node_set::NodeSet,
         protocol::{Order, Protocol, Response, Step},
@@ -15,7 +15,7 @@ impl State {
     pub fn start(&mut self, scenario: &Scenario, client: Client) {
         let process = &mut self.clients[client];
         process.attempts_left -= 1;
-        process.fixture = Fixture::Acquiring;
+        process.stage = Stage::Acquiring;
         let step = process.protocol.start();
         self.follow(scenario, client, step);
     }
@@ -47,10 +47,10 @@ impl State {
         let process = &mut self.clients[client];
         let was_connecting = process.links[node].order == Pending::Order(Order::Connect);
         process.links[node].order = Pending::Nothing;
-        if process.fixture == Fixture::Working {
+        if process.stage == Stage::Working {
             return self.hear_newcomer(scenario, client, node, response);
         }
-        if process.fixture == Fixture::Releasing && response == Response::Done {
+        if process.stage == Stage::Releasing && response == Response::Done {
             process.confirmed.insert(node);
         }
         let mut step = process.protocol.hear(node, response);
@@ -67,15 +67,15 @@ impl State {
         let order = self.clients[client].links[node].order;
         self.give_up(client, node);
         let process = &mut self.clients[client];
-        match (process.fixture, order) {
-            (Fixture::Acquiring, Pending::Order(Order::Connect)) if scenario.has(Flaw::SkippedComesLast) => {
+        match (process.stage, order) {
+            (Stage::Acquiring, Pending::Order(Order::Connect)) if scenario.has(Flaw::SkippedComesLast) => {
                 process.links[node].order = order;
                 process.put_last(node, scenario.rules(client));
             }
-            (Fixture::Working, _) => process.membership.iter_mut().for_each(|members| members.lose(node)),
+            (Stage::Working, _) => process.membership.iter_mut().for_each(|members| members.lose(node)),
             // The protocol learns of it if it asks the node once more.
             (_, Pending::Nothing) => {}
-            (Fixture::Releasing, _) if scenario.has(Flaw::OutIsReleased) => {
+            (Stage::Releasing, _) if scenario.has(Flaw::OutIsReleased) => {
                 self.hear(scenario, client, node, Response::Done);
             }
             _ => self.hear(scenario, client, node, Response::Out),
@@ -84,19 +84,19 @@ impl State {
 
     pub fn follow(&mut self, scenario: &Scenario, client: Client, step: Step) {
         match step {
-            Step::Ask(order, nodes) => {
+            Step::Send(order, nodes) => {
                 for node in nodes.iter() {
                     self.clients[client].links[node].order = Pending::Order(order);
                 }
             }
-            Step::Pause => self.end(scenario, client, Fixture::Paused),
+            Step::Pause => self.end(scenario, client, Stage::Paused),
             Step::Work => self.work(scenario, client),
-            Step::TimedOut => self.end(scenario, client, Fixture::Ended(End::TimedOut)),
+            Step::TimedOut => self.end(scenario, client, Stage::Ended(End::TimedOut)),
             Step::Ended(was_held) if was_held || scenario.has(Flaw::DecidedAtGrant) => {
                 self.leave_late_responses(client);
-                self.end(scenario, client, Fixture::Ended(End::Ok));
+                self.end(scenario, client, Stage::Ended(End::Ok));
             }
-            Step::Ended(_) => self.end(scenario, client, Fixture::Ended(End::Lost)),
+            Step::Ended(_) => self.end(scenario, client, Stage::Ended(End::Lost)),
         }
     }
 
@@ -110,18 +110,18 @@ impl State {
     }
 
     /// Forgets what no longer matters. A lock that should not be there any more stays, for the claims.
-    pub fn end(&mut self, scenario: &Scenario, client: Client, fixture: Fixture) {
+    pub fn end(&mut self, scenario: &Scenario, client: Client, stage: Stage) {
         let process = &mut self.clients[client];
-        (process.fixture, process.membership, process.clock) = (fixture, None, 0);
+        (process.stage, process.membership, process.clock) = (stage, None, 0);
         process.protocol = Protocol::new(scenario.rules(client));
         for (link, name) in process.links.iter_mut().zip(&scenario.clients[client]) {
             (link.name, link.session) = (*name, Session::None);
         }
-        if fixture != Fixture::Ended(End::Ok) {
+        if stage != Stage::Ended(End::Ok) {
             (process.confirmed, process.overlapped, process.has_joined) = (NodeSet::default(), 0, false);
             self.clients.iter_mut().for_each(|other| other.overlapped &= !(1 << client));
         }
-        if fixture != Fixture::Paused {
+        if stage != Stage::Paused {
             self.clients[client].attempts_left = 0;
         }
     }

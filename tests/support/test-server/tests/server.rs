@@ -29,20 +29,20 @@ fn folder_in(url: &str) -> PathBuf {
     Path::new(socket).parent().unwrap().to_owned()
 }
 
-fn ask(url: &str, what: &str) -> String {
+fn select(url: &str, what: &str) -> String {
     let mut conn = MysqlConnection::establish(url).unwrap();
     diesel::select(diesel::dsl::sql::<Text>(what)).get_result(&mut conn).unwrap()
 }
 
 #[test]
-fn responses_on_both_addresses() {
+fn responds_on_both_addresses() {
     let server = start();
     for url in [server.url(), server.tcp_url()] {
-        assert_eq!(ask(url, "VERSION()"), server.version());
-        assert_eq!(ask(url, "DATABASE()"), "test");
-        assert_eq!(ask(url, "SUBSTRING_INDEX(USER(), '@', 1)"), "root");
-        assert_eq!(ask(url, "CAST(@@performance_schema + 0 AS CHAR)"), "1");
-        assert_eq!(ask(url, "CAST(@@max_connections AS CHAR)"), "500");
+        assert_eq!(select(url, "VERSION()"), server.version());
+        assert_eq!(select(url, "DATABASE()"), "test");
+        assert_eq!(select(url, "SUBSTRING_INDEX(USER(), '@', 1)"), "root");
+        assert_eq!(select(url, "CAST(@@performance_schema + 0 AS CHAR)"), "1");
+        assert_eq!(select(url, "CAST(@@max_connections AS CHAR)"), "500");
     }
     assert_eq!(server.product(), Product::wanted());
     assert_eq!(server.version().contains("MariaDB"), server.product().is_mariadb());
@@ -51,7 +51,7 @@ fn responses_on_both_addresses() {
 #[test]
 fn an_option_of_the_caller_wins() {
     let server = Server::start_with(Product::wanted(), &["--max-connections=77".into()]).unwrap();
-    assert_eq!(ask(server.url(), "CAST(@@max_connections AS CHAR)"), "77");
+    assert_eq!(select(server.url(), "CAST(@@max_connections AS CHAR)"), "77");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_server_started_by_another_is_used_and_left_alone() {
     assert_eq!((guest.product().is_mariadb(), guest.version()), (server.product().is_mariadb(), server.version()));
     assert_eq!(guest.pid(), None);
     drop(guest);
-    assert_eq!(ask(server.url(), "DATABASE()"), "test");
+    assert_eq!(select(server.url(), "DATABASE()"), "test");
 }
 
 #[test]
@@ -71,10 +71,10 @@ fn two_servers_share_nothing() {
     assert_ne!(one.url(), other.url());
     assert_ne!(one.tcp_url(), other.tcp_url());
     for folder in ["@@datadir", "@@tmpdir"] {
-        assert_ne!(ask(one.url(), folder), ask(other.url(), folder));
+        assert_ne!(select(one.url(), folder), select(other.url(), folder));
     }
     if !one.product().is_mariadb() {
-        assert_ne!(ask(one.url(), "@@server_uuid"), ask(other.url(), "@@server_uuid"));
+        assert_ne!(select(one.url(), "@@server_uuid"), select(other.url(), "@@server_uuid"));
     }
 }
 
@@ -131,7 +131,7 @@ fn a_killed_server_starts_again_on_its_data_and_is_dropped_as_any() {
         assert!(server.ends_within(LIMIT));
         server.start_again().unwrap();
         assert!(!server.ends_within(Duration::ZERO));
-        assert_eq!(ask(server.url(), "(SELECT word FROM kept)"), "kept");
+        assert_eq!(select(server.url(), "(SELECT word FROM kept)"), "kept");
     }
     assert_eq!(server.url(), url);
     let pid = server.pid().unwrap();

@@ -1,4 +1,4 @@
-//! A network between a pool and its server that can go silent, be closed or be reset, and lead to another server.
+//! A network between a pool and its server that can be partitioned, closed or reset, and lead to another server.
 
 use std::{
     io::{ErrorKind, Read, Write},

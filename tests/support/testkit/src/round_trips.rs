@@ -11,7 +11,7 @@ struct Counter {
 }
 
 /// Statements executed, each of them a round trip; and statements prepared, each one more.
-pub fn asked<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
+pub fn statement_counts<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
     let mut counter = |name: &str| -> i64 {
         let row: Counter = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'")).get_result(conn).expect("a counter");
         row.value.parse().expect("a number")
@@ -21,10 +21,10 @@ pub fn asked<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
 
 /// How many of them `work` adds.
 pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
-    let first = asked(conn);
-    let second = asked(conn);
+    let first = statement_counts(conn);
+    let second = statement_counts(conn);
     work(conn);
-    let third = asked(conn);
+    let third = statement_counts(conn);
     // What the counting itself adds is the same each time.
     (third.0 - second.0 - (second.0 - first.0), third.1 - second.1 - (second.1 - first.1))
 }
