@@ -141,9 +141,9 @@ pub enum NamedLockError {
     /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections [can be tested](crate::docs::testing).
     #[error(
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
-         than the lock: use `with_named_lock_transaction` in place of that transaction (a lock on a second connection would \
-         still lose updates); if an outer section holds the lock, use `reentrant()`; in a test, replace `test_transaction` \
-         by `begin_test_transaction` on a new connection"
+         than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
+         connection would still lose updates); take several locks with `NamedLock::all_of`; if an outer section holds the \
+         lock, use `reentrant()`; in a test, replace `test_transaction` by `begin_test_transaction` on a new connection"
     )]
     #[non_exhaustive]
     OpenTransaction {

@@ -56,7 +56,9 @@ impl<T> fmt::Display for JobOutcome<T> {
             Self::NotDue { next: Some(next) } => {
                 write!(f, "not run: not due before {}, by the server's clock", format_rfc3339_seconds(*next))
             }
-            Self::NotDue { next: None } => write!(f, "not run: this key has succeeded or has no attempts left"),
+            Self::NotDue { next: None } => {
+                write!(f, "not run: this key is done (it has succeeded, or used up its attempts)")
+            }
         }
     }
 }

@@ -53,7 +53,7 @@ pub(crate) fn hand_off_unclaimed(hold: &Hold, released: &Result<(), NamedLockErr
 
 /// The session was killed, unless its server is gone.
 pub(crate) fn killed_session(names: &Names, error: &NamedLockError) {
-    warn!(target: TARGET, "{names}: killed the session, because it may have been granted the lock: {error}{}", cause(error));
+    warn!(target: TARGET, "{names}: discarded the session, because it may have been granted the lock: {error}{}", cause(error));
 }
 
 /// What the error itself does not say.
