@@ -3,22 +3,28 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering},
         mpsc::{self, RecvTimeoutError},
     },
     thread,
     time::{Duration, Instant},
 };
 
-use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
+use diesel::{
+    r2d2::{ManageConnection, Pool, PooledConnection},
+    result::QueryResult,
+};
 use log::warn;
 
 use super::{
     error::{NodeReport, NodeState},
-    sql::ServerId,
+    sql::{ReadServerInfo, ServerId, ServerInfo},
 };
 use crate::{
     driver::{
+        Driver,
         blocking::{Blocking, ready},
+        retry::{UNKNOWN_VARIABLE, query_with_retry},
         status::AnyConnection,
     },
     section::{log_line::TARGET, queries::ping},
@@ -39,6 +45,7 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) answer_within: Duration,
     /// Where the pool has led from the first connection on.
     place: OnceLock<ServerId>,
+    lacks_innodb: AtomicBool,
     health: Mutex<Health>,
 }
 
@@ -62,7 +69,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     pub(super) fn new(name: String, pool: Pool<M>, answer_within: Duration) -> Self {
-        Self { name, pool, answer_within, place: OnceLock::new(), health: Mutex::default() }
+        Self { name, pool, answer_within, place: OnceLock::new(), lacks_innodb: false.into(), health: Mutex::default() }
     }
 
     /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
@@ -78,6 +85,17 @@ where
             None if abandoned < MAX_ABANDONED => Ok(()),
             None => Err(NodeState::Failed(format!("{abandoned} earlier requests still hang"))),
         }
+    }
+
+    /// Each section runs this query, so the slower form that works on any server is only the fallback.
+    pub(super) fn server_info(&self, conn: &mut PooledConnection<M>) -> QueryResult<ServerInfo> {
+        if !self.lacks_innodb.load(Ordering::Relaxed) {
+            match ready(Blocking::query_diagnosed(conn, &ReadServerInfo::<true>)) {
+                Ok(info) => return Ok(info),
+                Err(failed) => self.lacks_innodb.store(failed.number == Some(UNKNOWN_VARIABLE), Ordering::Relaxed),
+            }
+        }
+        ready(query_with_retry::<Blocking, _, _>(conn, &ReadServerInfo::<false>))
     }
 
     /// Returns where the pool has led before, if that is elsewhere.

@@ -1,7 +1,7 @@
 //! Which server a connection leads to, and how long that one waits for it.
 
 use diesel::{
-    query_builder::{AstPass, Query, QueryFragment},
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::{BigInt, Binary, Nullable},
 };
@@ -9,9 +9,8 @@ use diesel::{
 use crate::statement::{
     Statement,
     backend::NamedLockBackend,
-    cached,
     holder::{SERVER_INCARNATION, ServerIncarnation, ServerIncarnationRow, ServerIncarnationSqlType},
-    session::{IsReadOnly, ReadTimeouts, Timeouts},
+    session::{ReadTimeouts, Timeouts, push_is_read_only},
 };
 
 /// The server that a connection leads to.
@@ -29,9 +28,9 @@ pub(crate) struct ServerInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ServerId(pub(crate) String);
 
-pub(crate) struct ReadServerInfo;
+pub(crate) struct ReadServerInfo<const ASSUMES_INNODB: bool>;
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for ReadServerInfo {
+impl<DB: NamedLockBackend, const ASSUMES_INNODB: bool> QueryFragment<DB> for ReadServerInfo<ASSUMES_INNODB> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         // MariaDB has no such variable, and skips comments of MySQL 5.7 and later ("Comment Syntax", in its manual).
         out.push_sql(
@@ -40,20 +39,22 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for ReadServerInfo {
         );
         out.push_sql(SERVER_INCARNATION);
         out.push_sql(", ");
-        IsReadOnly.walk_ast(out.reborrow())?;
+        push_is_read_only(&mut out, ASSUMES_INNODB);
         out.push_sql(", ");
         ReadTimeouts.walk_ast(out.reborrow())?;
         Ok(())
     }
 }
 
-impl Query for ReadServerInfo {
+impl<const ASSUMES_INNODB: bool> Query for ReadServerInfo<ASSUMES_INNODB> {
     type SqlType = (Nullable<Binary>, ServerIncarnationSqlType, Nullable<BigInt>, <ReadTimeouts as Query>::SqlType);
 }
 
-cached!(ReadServerInfo => ReadServerInfo);
+impl<const ASSUMES_INNODB: bool> QueryId for ReadServerInfo<ASSUMES_INNODB> {
+    type QueryId = Self;
+}
 
-impl Statement for ReadServerInfo {
+impl<const ASSUMES_INNODB: bool> Statement for ReadServerInfo<ASSUMES_INNODB> {
     type Row = (Option<Vec<u8>>, ServerIncarnationRow, Option<i64>, <ReadTimeouts as Statement>::Row);
     type Response = ServerInfo;
 
@@ -65,4 +66,4 @@ impl Statement for ReadServerInfo {
 }
 
 #[cfg(test)]
-impl crate::driver::test_doubles::script::Scripted for ReadServerInfo {}
+impl<const ASSUMES_INNODB: bool> crate::driver::test_doubles::script::Scripted for ReadServerInfo<ASSUMES_INNODB> {}

@@ -18,12 +18,10 @@ use super::{
     message::{Common, Guard, Reply, Task},
     node::{Node, pool_is_full},
     protocol::Order,
-    sql::ReadServerInfo,
 };
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        retry::query_with_retry,
         status::{self, AnyConnection},
     },
     error::{NamedLockError, guard::GuardError},
@@ -235,7 +233,7 @@ where
                 return failed(error);
             }
         };
-        let found = match ready(query_with_retry::<Blocking, _, _>(&mut conn, &ReadServerInfo)) {
+        let found = match self.node.server_info(&mut conn) {
             Ok(found) => found,
             Err(error) => return failed(error),
         };
@@ -312,10 +310,7 @@ where
         let Seat::Holding(mut guard) = std::mem::replace(&mut self.seat, Seat::Empty) else {
             return failed("its session was lost");
         };
-        match reads_server_info
-            .then(|| ready(query_with_retry::<Blocking, _, _>(&mut **guard, &ReadServerInfo)))
-            .transpose()
-        {
+        match reads_server_info.then(|| self.node.server_info(&mut guard)).transpose() {
             Ok(found) => {
                 // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
                 if let Some(before) = self.timeouts.take() {

@@ -31,17 +31,25 @@ impl Statement for Ping {
     fn read(&self, _: Self::Row) {}
 }
 
+/// Pushes whether the server refuses writes. A MariaDB without InnoDB refuses the form that `assumes_innodb`; the other one is slower there.
+pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, assumes_innodb: bool) {
+    // The first variable is a number, or from MariaDB 12 on one of several words. An Aurora reader sets only the second.
+    out.push_sql("CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') ");
+    out.push_sql(if assumes_innodb {
+        "OR @@global.innodb_read_only"
+    } else {
+        // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`.
+        "/*!50700 OR @@global.innodb_read_only */ /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
+         WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */"
+    });
+    out.push_sql(" AS SIGNED)");
+}
+
 pub(crate) struct IsReadOnly;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // The first variable is a number, or from MariaDB 12 on one of several words. An Aurora reader sets only the second.
-        // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`, because without InnoDB it would refuse that variable.
-        out.push_sql(
-            "CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@global.innodb_read_only */ \
-             /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
-             WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */ AS SIGNED)",
-        );
+        push_is_read_only(&mut out, false);
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use diesel_named_lock::{
     quorum::{Quorum, QuorumError},
 };
 use testkit::{
-    round_trips::statement_counts,
+    round_trips::{session_status, statement_counts},
     world::{Manager, PATIENCE, SOON, fresh, wait_until},
 };
 
@@ -22,6 +22,17 @@ fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_
 fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
     let limit = IdleLimit::new(Quorum::<Manager>::DEFAULT_IDLE_LIMIT).unwrap();
     assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)));
+}
+
+/// A query of `information_schema` would, and takes MariaDB longer than all other statements of a section.
+#[test]
+fn a_section_makes_no_temporary_table() {
+    let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
+    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let count = || session_status(&mut pools[0].get().unwrap(), "Created_tmp_tables");
+    let [first, second] = [count(), count()];
+    quorum.run(&unheld_lock(), |_| Ok::<_, QuorumError>(())).unwrap();
+    assert_eq!(count() - second, second - first);
 }
 
 fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>) {

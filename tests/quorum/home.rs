@@ -14,8 +14,8 @@ use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
     backend::Db,
-    clusters::{kill_9, stop},
-    world::{begin, fresh, number, release_lock, wait_until},
+    clusters::{kill_9, start, stop},
+    world::{PATIENCE, begin, fresh, is_mysql, number, release_lock, skip, wait_until},
 };
 
 use crate::fixture::*;
@@ -52,6 +52,24 @@ fn port<C: LoadConnection<Backend = Db>>(conn: &mut C) -> Option<i64> {
 
 fn commit<C: Connection>(conn: &mut C) -> QueryResult<()> {
     C::TransactionManager::commit_transaction(conn)
+}
+
+#[test]
+fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is_not() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    let without_innodb = ["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="];
+    let mut servers = [start(&[]), start(&without_innodb), start(&without_innodb)];
+    let _ = connect_to(&servers[0]).batch_execute("SHUTDOWN");
+    assert!(servers[0].ends_within(PATIENCE));
+    servers[0].start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
+    set_read_only(&servers[1], "ON");
+    let quorum = quorum_of(&servers);
+    for _ in 0..2 {
+        let home: Outcome<_> = quorum.run(&unheld_lock(), |conn| Ok(port(conn)));
+        assert_eq!(home.unwrap(), port(&mut connect_to(&servers[2])));
+    }
 }
 
 #[test]

@@ -12,11 +12,12 @@ struct Counter {
 
 /// Statements executed, each of them a round trip; and statements prepared, each one more.
 pub fn statement_counts<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
-    let mut counter = |name: &str| -> i64 {
-        let row: Counter = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'")).get_result(conn).expect("a counter");
-        row.value.parse().expect("a number")
-    };
-    (counter("Questions"), counter("Com_stmt_prepare"))
+    (session_status(conn, "Questions"), session_status(conn, "Com_stmt_prepare"))
+}
+
+pub fn session_status<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str) -> i64 {
+    let row: Counter = sql_query(format!("SHOW SESSION STATUS LIKE '{name}'")).get_result(conn).expect("a counter");
+    row.value.parse().expect("a number")
 }
 
 /// How many of them `work` adds.
