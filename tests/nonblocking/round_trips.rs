@@ -19,7 +19,7 @@ struct Counter {
     value: String,
 }
 
-/// What a session has counts its server: statements executed, each of them a round trip; those prepared and those closed, each
+/// What a session has sent to its server: statements executed, each of them a round trip; those prepared and those closed, each
 /// one more; and sessions killed.
 type Counts = [i64; 4];
 

@@ -28,7 +28,7 @@ pub fn assert_found(report: &ServerReport, topic: Topic, severity: Severity, wha
 }
 
 #[test]
-fn a_standalone_server_has_no_findings() {
+fn a_standalone_server_has_only_informational_findings() {
     let report = server_report(&mut connect()).unwrap();
     assert_eq!(report.max_severity(), Severity::Info, "{report}");
     assert_eq!(report.product, if is_mysql() { Product::MySql } else { Product::MariaDb });

@@ -24,7 +24,7 @@ fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
     assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)));
 }
 
-/// A query of `information_schema` would, and takes MariaDB longer than all other statements of a section.
+/// A temporary table would reveal a query of `information_schema`, which slows each section down on MariaDB.
 #[test]
 fn a_section_makes_no_temporary_table() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
