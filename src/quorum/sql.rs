@@ -9,6 +9,7 @@ use diesel::{
 use crate::statement::{
     Statement,
     backend::NamedLockBackend,
+    cached,
     holder::{SERVER_INCARNATION, ServerIncarnation, ServerIncarnationRow, ServerIncarnationSqlType},
     session::{ReadTimeouts, Timeouts, push_is_read_only},
 };
@@ -50,11 +51,12 @@ impl<const ASSUMES_INNODB: bool> Query for ReadServerInfo<ASSUMES_INNODB> {
     type SqlType = (Nullable<Binary>, ServerIncarnationSqlType, Nullable<BigInt>, <ReadTimeouts as Query>::SqlType);
 }
 
-impl<const ASSUMES_INNODB: bool> QueryId for ReadServerInfo<ASSUMES_INNODB> {
-    type QueryId = Self;
-}
+cached!(ReadServerInfo<true> => ReadServerInfo<true>, ReadServerInfo<false> => ReadServerInfo<false>);
 
-impl<const ASSUMES_INNODB: bool> Statement for ReadServerInfo<ASSUMES_INNODB> {
+impl<const ASSUMES_INNODB: bool> Statement for ReadServerInfo<ASSUMES_INNODB>
+where
+    Self: QueryId,
+{
     type Row = (Option<Vec<u8>>, ServerIncarnationRow, Option<i64>, <ReadTimeouts as Statement>::Row);
     type Response = ServerInfo;
 

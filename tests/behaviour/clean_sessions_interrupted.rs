@@ -2,14 +2,13 @@
 
 use diesel::{
     connection::SimpleConnection,
-    prelude::*,
     r2d2::{Pool, PooledConnection},
 };
 use diesel_named_lock::pool::CleanSessions;
 use log::Level;
 use testkit::interrupting::InterruptingProxy;
 
-use testkit::{logged::logged, world::*};
+use testkit::{logged::logged, round_trips::session_status, world::*};
 
 type Clean = PooledConnection<CleanSessions<Manager>>;
 
@@ -32,13 +31,7 @@ fn interrupted_at_check_in(times: u32, sql: &str, leave: fn(&mut Clean)) -> (Vec
 }
 
 fn roll_backs(conn: &mut Clean) -> i64 {
-    #[derive(QueryableByName)]
-    struct Counter {
-        #[diesel(sql_type = diesel::sql_types::Text, column_name = Value)]
-        value: String,
-    }
-    let counter = diesel::sql_query("SHOW SESSION STATUS LIKE 'Com_rollback'").get_result::<Counter>(conn).unwrap();
-    counter.value.parse().unwrap()
+    session_status(conn, "Com_rollback")
 }
 
 /// What is interrupted: all that comes, or the statement by which MySQL tells whether a transaction is open.

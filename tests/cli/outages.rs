@@ -3,7 +3,13 @@
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::leadership::LeaderElection;
 use rustix::process::Signal;
-use testkit::{backend::DbConnection, clusters::start, database::Database, program::Program, world::*};
+use testkit::{
+    backend::DbConnection,
+    clusters::{WITHOUT_INNODB, start},
+    database::Database,
+    program::Program,
+    world::*,
+};
 
 use crate::{fixture::*, run_as_job::Job};
 
@@ -103,7 +109,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
     if is_mysql() {
         return skip("MariaDB");
     }
-    let server = start(&["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="]);
+    let server = start(WITHOUT_INNODB);
     assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
     for option in ["-x", "--require-writable", "--once-for=v1"] {
         let ran = finish(tool_at(server.url(), &["run", "x", option, "echo", "ran"]));

@@ -10,15 +10,10 @@ use std::{
     time::Duration,
 };
 
-use diesel::{
-    QueryableByName, RunQueryDsl,
-    r2d2::{ManageConnection, Pool, PooledConnection, R2D2Connection},
-    sql_query,
-    sql_types::Text,
-};
+use diesel::r2d2::{ManageConnection, Pool, PooledConnection, R2D2Connection};
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, pool::NamedLockPool};
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, round_trips::session_status, world::*};
 
 pub type Locks = NamedLockPool<Manager>;
 pub type Conn = PooledConnection<Manager>;
@@ -90,16 +85,9 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-#[derive(QueryableByName)]
-struct Status {
-    #[diesel(sql_type = Text, column_name = Value)]
-    value: String,
-}
-
 /// How many statements this session has sent, with this one.
 fn queries(conn: &mut Conn) -> i64 {
-    let row: Status = sql_query("SHOW SESSION STATUS LIKE 'Questions'").get_result(conn).unwrap();
-    row.value.parse().unwrap()
+    session_status(conn, "Questions")
 }
 
 /// How many statements come between one thread's and those of the thread that is `apart` hand-offs behind it, on the same session. The

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
     backend::Db,
-    clusters::{kill_9, start, stop},
+    clusters::{WITHOUT_INNODB, kill_9, start, stop},
     world::{PATIENCE, begin, fresh, is_mysql, number, release_lock, skip, wait_until},
 };
 
@@ -59,8 +59,7 @@ fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is
     if is_mysql() {
         return skip("MariaDB");
     }
-    let without_innodb = ["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="];
-    let mut servers = [start(&[]), start(&without_innodb), start(&without_innodb)];
+    let mut servers = [start(&[]), start(WITHOUT_INNODB), start(WITHOUT_INNODB)];
     let _ = connect_to(&servers[0]).batch_execute("SHUTDOWN");
     assert!(servers[0].ends_within(PATIENCE));
     servers[0].start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();

@@ -15,6 +15,9 @@ use crate::{
     world::{SOON, fresh, get_lock, number, wait_until},
 };
 
+/// The options that start MariaDB without InnoDB.
+pub const WITHOUT_INNODB: &[&str] = &["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="];
+
 /// A private server.
 pub fn start(options: &[&str]) -> Server {
     let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
