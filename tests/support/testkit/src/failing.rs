@@ -8,7 +8,10 @@ use std::{
 
 use diesel::{connection::LoadConnection, define_sql_function, prelude::*, sql_types::Double};
 
-use crate::{backend::Db, world::PATIENCE};
+use crate::{
+    backend::Db,
+    world::{PATIENCE, server},
+};
 
 define_sql_function! { fn exp(x: Double) -> Double; }
 
@@ -24,6 +27,8 @@ pub fn same_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f
 
 /// Runs a test on a thread, so that a hang fails it.
 pub fn assert_no_hang(test: impl FnOnce() + Send + 'static) {
+    // The start of the server is not part of the time limit.
+    server();
     let (running, ended) = mpsc::channel::<()>();
     let thread = thread::spawn(move || {
         let _running = running;

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write},
+    panic,
     sync::{
         LazyLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -27,8 +28,11 @@ pub type Manager = ConnectionManager<DbConnection>;
 /// Enough for whatever the test does not want to wait for.
 pub const SOON: Duration = Duration::from_secs(20);
 
-/// Nothing that works takes so long, not even a program that starts three servers while four others are tested.
-pub const PATIENCE: Duration = Duration::from_secs(240);
+/// How long a test waits for one event before it fails. The start of a server must not count against this.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// For a timer that is not the subject of its test, which ends or fails long before.
+pub const NEVER: Duration = Duration::from_secs(3600);
 
 pub fn server() -> &'static Server {
     Server::shared()
@@ -43,6 +47,11 @@ pub fn skip(needs: &str) {
 /// Like [`skip`], for a test that needs a program which is not installed. `tests/run --full` counts that as a failure.
 pub fn skip_without(program: &str) {
     skip(&format!("{program}, which `tests/run --full` installs"));
+}
+
+/// Panics with "on purpose", but without the panic hook, whose backtrace can take many seconds on a busy machine.
+pub fn panic_on_purpose() -> ! {
+    panic::resume_unwind(Box::new("on purpose"))
 }
 
 pub fn is_mysql() -> bool {
