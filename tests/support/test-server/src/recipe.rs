@@ -66,6 +66,8 @@ impl Setting<'_> {
             format!("--port={}", self.port),
             "--bind-address=127.0.0.1".into(),
             "--max-connections=500".into(),
+            // On a busy machine, a client may stall in its handshake for longer than the default of 10 seconds.
+            "--connect-timeout=60".into(),
             "--performance-schema=ON".into(),
             "--skip-log-bin".into(),
             "--innodb-flush-log-at-trx-commit=2".into(),

@@ -19,6 +19,9 @@ use test_server::{Product, Server};
 /// Longer than it takes to make a data folder on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
+/// How long a killed server may take to end.
+const PATIENCE: Duration = Duration::from_secs(60);
+
 fn start() -> Server {
     Server::start(Product::wanted()).unwrap()
 }
@@ -114,7 +117,7 @@ fn a_killed_server_is_seen_to_end() {
     let (pid, folder) = (server.pid().unwrap(), folder_in(server.url()));
     assert!(!server.ends_within(Duration::ZERO));
     signal("KILL", pid);
-    assert!(server.ends_within(LIMIT));
+    assert!(server.ends_within(PATIENCE));
     assert!(server.ends_within(Duration::ZERO));
     assert!(folder.exists(), "the folder is there as long as the `Server`");
     drop(server);
@@ -128,7 +131,7 @@ fn a_killed_server_starts_again_on_its_data_and_is_dropped_as_any() {
     MysqlConnection::establish(&url).unwrap().batch_execute("CREATE TABLE kept AS SELECT 'kept' AS word").unwrap();
     for _ in 0..2 {
         signal("KILL", server.pid().unwrap());
-        assert!(server.ends_within(LIMIT));
+        assert!(server.ends_within(PATIENCE));
         server.start_again().unwrap();
         assert!(!server.ends_within(Duration::ZERO));
         assert_eq!(select(server.url(), "(SELECT word FROM kept)"), "kept");
@@ -146,8 +149,8 @@ fn no_server_outlives_the_process_that_started_it() {
         let (server, url) = helper.server();
         assert!(is_alive(server));
         helper.signal(name);
-        await_that(LIMIT, || !is_alive(server));
-        await_that(LIMIT, || !folder_in(&url).exists());
+        await_that(PATIENCE, || !is_alive(server));
+        await_that(PATIENCE, || !folder_in(&url).exists());
     }
 }
 
@@ -224,5 +227,5 @@ fn the_group_of_the_process_does_not_hold_the_server() {
     let mut helper = Helper::spawn(command);
     let (server, _) = helper.server();
     signal("INT", format!("-{}", helper.pid()));
-    await_that(LIMIT, || !is_alive(server));
+    await_that(PATIENCE, || !is_alive(server));
 }

@@ -7,11 +7,12 @@ use std::{
     process::{Child, Command, Stdio},
     sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::world::wait_until;
+use crate::world::{PATIENCE, wait_at_most, wait_until};
 
 /// A running program. It is killed when the test is over.
 pub struct Program {
@@ -44,8 +45,14 @@ impl Program {
     /// Waits for its end. As a shell has it: 128 and the number of the signal that ended it.
     #[track_caller]
     pub fn status(&mut self) -> i32 {
+        self.status_within(PATIENCE)
+    }
+
+    /// Like [`status`](Self::status), for a program that needs more time.
+    #[track_caller]
+    pub fn status_within(&mut self, limit: Duration) -> i32 {
         let mut status = None;
-        wait_until("the program to end", || {
+        wait_at_most(limit, "the program to end", || {
             status = self.process.try_wait().expect("a child");
             status.is_some()
         });

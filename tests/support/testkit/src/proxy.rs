@@ -77,7 +77,11 @@ impl Proxy {
 
     /// From now on nothing gets through, and nobody is told.
     pub fn partition(&self) {
-        self.each(|wire| wire.set(Mode::Silent));
+        self.each(|wire| {
+            // What an earlier partition has withheld must not end a wait for this one.
+            wire.withholds.store(false, Ordering::Relaxed);
+            wire.set(Mode::Silent);
+        });
     }
 
     /// What was withheld gets through.

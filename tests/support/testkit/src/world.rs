@@ -31,6 +31,9 @@ pub const SOON: Duration = Duration::from_secs(20);
 /// How long a test waits for one event before it fails. The start of a server must not count against this.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// How long a test waits for what takes minutes on a busy machine: a node that joins its cluster, or a whole example.
+pub const LONG_PATIENCE: Duration = Duration::from_secs(300);
+
 /// For a timer that is not the subject of its test, which ends or fails long before.
 pub const NEVER: Duration = Duration::from_secs(3600);
 
@@ -244,10 +247,17 @@ fn count_of_sessions(id: u64, state: &str) -> String {
 }
 
 #[track_caller]
-pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
+pub fn wait_until(what: &str, done: impl FnMut() -> bool) {
+    wait_at_most(PATIENCE, what, done);
+}
+
+#[track_caller]
+pub fn wait_at_most(limit: Duration, what: &str, mut done: impl FnMut() -> bool) {
+    let mut start = None;
     while !done() {
-        assert!(start.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain for {what}");
+        // The time counts from the end of the first check, which may have started the shared server.
+        let start = start.get_or_insert_with(Instant::now);
+        assert!(start.elapsed() < limit, "waited {limit:?} in vain for {what}");
         // What takes long anyway is asked more seldom.
         thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)));
     }

@@ -9,7 +9,7 @@ use test_server::{Server, galera_library};
 use super::{connect_to, low_port, start, stop};
 use crate::{
     backend::DbConnection,
-    world::{connect, wait_until},
+    world::{LONG_PATIENCE, connect, wait_at_most, wait_until},
 };
 
 /// The first node of a cluster, alone.
@@ -41,7 +41,7 @@ impl Cluster {
             let state = |conn: &mut _| {
                 ["wsrep_cluster_size", "wsrep_local_state_comment", "wsrep_ready"].map(|name| status(conn, name))
             };
-            wait_until("three nodes in sync", || state(conn) == ["3", "Synced", "ON"]);
+            wait_at_most(LONG_PATIENCE, "three nodes in sync", || state(conn) == ["3", "Synced", "ON"]);
         }
     }
 

@@ -4,7 +4,7 @@ use diesel::connection::SimpleConnection;
 use test_server::Server;
 
 use super::{connect_to, low_port, side_by_side, start};
-use crate::world::{number, wait_until};
+use crate::world::{LONG_PATIENCE, number, wait_at_most, wait_until};
 
 #[derive(Clone, Copy)]
 pub enum Mode {
@@ -31,7 +31,9 @@ pub fn start_group<const N: usize>(mode: Mode) -> [Server; N] {
         let online = "SELECT COUNT(*) AS number FROM performance_schema.replication_group_members \
                       WHERE MEMBER_STATE = 'ONLINE'";
         let mut conn = connect_to(server);
-        wait_until("the member to be on line", || number(&mut conn, online) == Some(before as i64 + 1));
+        wait_at_most(LONG_PATIENCE, "the member to be on line", || {
+            number(&mut conn, online) == Some(before as i64 + 1)
+        });
     }
     servers
 }
