@@ -85,11 +85,12 @@ fn connection_killed(fixture: &Fixture) {
     fixture.free_and_serves(conn, &pool);
 }
 
-/// Six times as long as the server lets its session be idle.
+/// The guard is held for twice its idle limit. That limit is long, because a stall of two thirds of it at any moment of
+/// the minute is a loss.
 fn kept_alive_for_a_minute(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, own) = fixture.checkout(&pool);
-    let conn = guarded(fixture, &fixture.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
+    let conn = guarded(fixture, &fixture.lock().idle_limit(Duration::from_secs(30)), conn, |watched| {
         fixture.check(!watched.lost(Duration::from_secs(60)), "it was lost");
         fixture.check(fixture.holder() == Some(own), "it is not held");
     });

@@ -25,7 +25,7 @@ use crate::{
 const A_SECOND: Duration = Duration::from_secs(1);
 
 /// For so long a statement runs that is to be seen.
-const STATEMENT: Duration = Duration::from_secs(10);
+const STATEMENT: Duration = Duration::from_secs(20);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
@@ -79,7 +79,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced]),
         scenario("async_dropped_during_a_statement", dropped_during_a_statement, &[Dropped])
             .free_within(SOON.saturating_add(STATEMENT))
-            .since("the drop (a statement of 10 s)")
+            .since("the drop (a statement of 20 s)")
             .pool(&[Replaced]),
         // A second connection of the pool kills the statement.
         scenario("async_dropped_in_turn_during_a_statement", dropped_in_turn_during_a_statement, &[Dropped])

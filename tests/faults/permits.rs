@@ -266,6 +266,8 @@ fn holder_killed(fixture: &Fixture) {
             until_in_line(fixture, &behind);
             next = Some((behind, Instant::now()));
             fixture.kill(own);
+            // The server may still confirm a release between its response to `KILL` and the end of the session.
+            fixture.until_gone(own);
             Result::Ok(())
         });
         let (behind, killed) = next.expect("the closure has run");

@@ -16,7 +16,7 @@ use testkit::{
 
 use crate::{
     fixture::{Checkout, Fixture, joined},
-    scenario::{Fate, Outcome::*, Scenario, Served::*, scenario},
+    scenario::{Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
     servers,
     sql::PATIENCE,
 };
@@ -25,7 +25,7 @@ use crate::{
 const STOPPED: Duration = Duration::from_millis(1500);
 
 /// Of a wait that is to be seen, and then to end while the server is stopped.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = SOON;
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
