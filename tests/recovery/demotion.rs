@@ -267,5 +267,5 @@ async fn a_leader_that_waits_for_the_old_one_never_leads_beside_it() {
     let leading = in_background(move || (new.campaign(PATIENCE).unwrap().is_leader(), old.is_leader()));
     let new = nonblocking::leadership::LeaderElection::new(&names[1], || establish(server().tcp_url())).unwrap();
     assert!(new.wait_for_old_leader().campaign(PATIENCE).await.unwrap().is_leader() && !old_of_task.is_leader());
-    assert_eq!(leading.recv().unwrap(), (true, false));
+    assert_eq!(leading.recv_timeout(PATIENCE).unwrap(), (true, false));
 }

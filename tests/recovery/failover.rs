@@ -68,7 +68,7 @@ async fn an_endless_async_wait_outlasts_its_check_of_the_connection() {
     let mut section = std::pin::pin!(lock.run(&mut conn, async |_| Outcome::Ok(())));
     timeout(42 * SECOND, &mut section).await.expect_err("the lock is held elsewhere");
     drop(elsewhere);
-    section.await.unwrap();
+    timeout(SOON, section).await.expect("the lock is free").unwrap();
 }
 
 /// The first task hangs in its wait, or in the pool's test of its connection.
@@ -119,7 +119,7 @@ fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
     locks.with_named_lock(&name, stated(5), |_| Outcome::Ok(())).unwrap();
     wait_until("the first to be overdue", || start.elapsed() > 4 * SECOND);
     proxy.resume();
-    let first = first.recv().unwrap();
+    let first = first.recv_timeout(PATIENCE).unwrap();
     assert!(matches!(first, Err(NamedLockError::NoConnection { .. })), "{first:?}");
     locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
 }
@@ -134,7 +134,7 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
     let first = in_background(move || guard.release());
     let second = locks.acquire(&lock.timeout(stated(11))).unwrap();
     proxy.resume();
-    assert!(matches!(first.recv().unwrap(), Err(NamedLockError::Lost { .. })));
+    assert!(matches!(first.recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::Lost { .. })));
     second.release().unwrap();
 }
 
@@ -167,10 +167,10 @@ fn a_default_r2d2_pool_with_dead_connections_hangs_until_they_are_closed() {
     proxy.partition();
     let hung = [(); 10].map(|()| call(SOON));
     wait_until("all to be checked out", || locks.pool().state().idle_connections == 0);
-    assert!(matches!(call(SECOND).recv().unwrap(), Err(NamedLockError::NoConnection { .. })));
+    assert!(matches!(call(SECOND).recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::NoConnection { .. })));
     assert!(hung.iter().all(|call| call.try_recv().is_err()));
     proxy.reset();
-    hung.iter().for_each(|call| call.recv().unwrap().unwrap());
+    hung.iter().for_each(|call| call.recv_timeout(PATIENCE).unwrap().unwrap());
 }
 
 #[tokio::test]

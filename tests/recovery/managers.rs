@@ -31,7 +31,7 @@ async fn after_a_panic_in_an_async_pool() {
     let pool = bb8::Pool::builder().max_size(1).build_unchecked(manager);
     let locks = nonblocking::pool::NamedLockPool::new(pool.clone());
     let section =
-        async move { locks.with_named_lock(fresh("panic"), SOON, async |_| -> Outcome { panic!("on purpose") }).await };
+        async move { locks.with_named_lock(fresh("panic"), SOON, async |_| -> Outcome { panic_on_purpose() }).await };
     tokio::spawn(section).await.unwrap_err();
     pool.get().await.unwrap().transaction(async |_| Outcome::Ok(())).await.unwrap();
 }

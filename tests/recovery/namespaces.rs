@@ -8,6 +8,7 @@ use std::{
     net::TcpListener,
     os::unix::net::UnixStream,
     process::{Command, Stdio},
+    sync::mpsc,
     thread,
 };
 
@@ -48,8 +49,10 @@ fn shell(script: &str) {
 fn client() {
     SETTINGS.iter().for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/{name}"), value).unwrap());
     let mut host = in_new_namespace("host", "-n").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(host.stdout.take().unwrap()).lines();
-    assert!(said.any(|line| line.unwrap().contains("listening")));
+    let (lines, (say, said)) = (BufReader::new(host.stdout.take().unwrap()).lines(), mpsc::channel());
+    thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| say.send(line)));
+    let hear = |word: &str| while !said.recv_timeout(PATIENCE).expect(word).contains(word) {};
+    hear("listening");
     let on_host = |command: &str| shell(&format!("nsenter -t {} -n ip {command}", host.id()));
     shell(&format!("ip link add client type veth peer name host netns {}", host.id()));
     shell("ip address add 192.0.2.1/24 dev client; ip link set client up");
@@ -73,7 +76,7 @@ fn client() {
         let section = runtime.spawn(async move {
             pool.with_named_lock_transaction(lock, SOON, async |conn| conn.batch_execute("DO 1").await).await
         });
-        assert!(said.any(|line| line.unwrap().contains("withheld")));
+        hear("withheld");
         (locks, name, section)
     });
     wait_until("the acknowledgements", || {

@@ -58,7 +58,7 @@ fn a_reader_that_does_not_wait_is_refused_without_a_retry_while_a_writer_waits()
     assert_eq!(lock.shared().try_run(&mut conn, |_| Outcome::Ok(())).unwrap(), None);
     assert_eq!(queries.try_iter().filter(|is_start| *is_start).count(), 3);
     drop(reading);
-    assert!(writer.recv().unwrap());
+    assert!(writer.recv_timeout(PATIENCE).unwrap());
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
     let new = Permits::new(format!("{name}-8"), 8).unwrap().permit().no_wait();
     let _all = [(); 8].map(|()| new.acquire(connect()).unwrap());
     drop(holders);
-    assert!(waiter.recv().unwrap());
+    assert!(waiter.recv_timeout(PATIENCE).unwrap());
 }
 
 #[test]

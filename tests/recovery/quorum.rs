@@ -2,7 +2,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Barrier, mpsc},
+    sync::{RwLock, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -53,20 +53,22 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
     // After a busy moment, the pools have all their connections.
     drop([(); 10].map(|()| quorum.acquire(&lock(&fresh("busy"), Duration::ZERO)).unwrap()));
-    let ((begun, has_begun), frozen) = (mpsc::channel(), Barrier::new(names.len() + 1));
+    let ((begun, has_begun), frozen) = (mpsc::channel(), RwLock::new(()));
     let hang = |name| {
         quorum.run(&lock(name, PATIENCE), |conn| {
             begun.send(()).unwrap();
-            frozen.wait();
+            drop(frozen.read());
             let _ = conn.batch_execute("DO 1");
             Ok::<_, QuorumError>(())
         })
     };
     thread::scope(|scope| {
+        // Unlike a barrier, this also lets the closures continue if the test fails.
+        let freezing = frozen.write().unwrap();
         let hung = names.each_ref().map(|name| scope.spawn(|| hang(name)));
-        has_begun.iter().take(names.len()).for_each(drop);
+        (0..RUNNING).for_each(|_| has_begun.recv_timeout(PATIENCE).expect("a closure begins"));
         stop(&servers[0]);
-        frozen.wait();
+        drop(freezing);
         for _ in 0..LATER {
             scope.spawn(|| drop(quorum.acquire(&lock(&fresh("later"), Duration::ZERO))));
         }
@@ -95,7 +97,7 @@ fn pools_that_ignore_the_mark_of_a_broken_connection_work_after_a_panic_and_afte
     let (servers, name) = (side_by_side(|_| start(&[])), fresh("ignored"));
     let pools = servers.each_ref().map(|server| ignoring_pool(server.url()));
     let (quorum, lock) = (quorum_of(&pools), lock(&name, SOON));
-    catch_unwind(AssertUnwindSafe(|| quorum.run(&lock, |_| -> Result<(), QuorumError> { panic!("on purpose") })))
+    catch_unwind(AssertUnwindSafe(|| quorum.run(&lock, |_| -> Result<(), QuorumError> { panic_on_purpose() })))
         .unwrap_err();
     pools.iter().for_each(assert_usable);
     quorum.run(&lock, |conn| Ok::<_, QuorumError>(release_lock(conn, &name))).expect("two of three");
