@@ -26,6 +26,21 @@ pub fn is_running(pid: Pid) -> bool {
     !matches!(state(pid), None | Some('Z' | 'X'))
 }
 
+/// Waits until no thread of the process has anything to do.
+fn wait_until_asleep(pid: Pid) {
+    wait_until("the process to sleep", || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("a process that runs").flatten();
+        let mut ids = threads.filter_map(|thread| Pid::from_raw(thread.file_name().to_str()?.parse().ok()?));
+        ids.all(|id| state(id) == Some('S'))
+    });
+}
+
+/// Waits until the supervisor has acted on a signal that the launcher has received, which wakes one after the other.
+fn wait_until_handled(launcher: Pid, supervisor: Pid) {
+    // Each is checked twice, because a thread may wake one that was checked before it.
+    [launcher, launcher, supervisor, supervisor].into_iter().for_each(wait_until_asleep);
+}
+
 /// Returns when `./step` runs.
 fn start(name: &str, arguments: &[&str]) -> (Program, Pid) {
     let program = Program::start(&mut tool(&[&["run", name], arguments].concat()));
@@ -108,9 +123,10 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 #[test]
 fn a_host_that_vanishes_kills_its_work_before_it_loses_the_lock() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
-    let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "9", "--grace", "1h", "./job"]);
+    // The work is killed a sixth of the idle limit before the lock is free, which must be enough on a busy machine.
+    let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "30", "--grace", "1h", "./job"]);
     proxy.partition();
-    assert_eq!(get_lock(&mut connect(), &name, 240), Some(1));
+    assert_eq!(get_lock(&mut connect(), &name, 60), Some(1));
     assert!(!is_running(step), "the lock was free while the work ran");
     proxy.close();
     assert_eq!(program.status(), 76);
@@ -203,9 +219,12 @@ fn a_command_keeps_its_terminal_and_after_ctrl_z_its_lock() {
 #[test]
 fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
     let name = fresh("ctrl_c");
-    let (mut terminal, mut program) = Terminal::start(shell("named-lock run $0 sed s/ping/pong/; exit 0").arg(&name));
+    let script = r#"echo "shell=$$;"; named-lock run $0 sed s/ping/pong/; exit 0"#;
+    let (mut terminal, mut program) = Terminal::start(shell(script).arg(&name));
     terminal.type_in("ping\n");
     program.stdout.wait_for("pong");
+    // A shell that does not yet wait for its child would die at once.
+    wait_until_asleep(pid(&program, "shell"));
     terminal.type_in("\x03");
     assert_eq!(program.status(), 128 + 2);
     assert_free(&name);
@@ -213,11 +232,16 @@ fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
 
 #[test]
 fn ctrl_c_also_ends_background_jobs_which_ignore_it() {
-    let script = "trap 'read line; exit 1' INT; ./step & wait";
+    let script = r#"trap 'read line; exit 1' INT; echo "supervisor=$PPID;"; ./step & wait"#;
     let (mut terminal, mut program) =
         Terminal::start(&tool(&["run", &fresh("background"), "--grace", "0", "-c", script]));
-    let step = pid(&program, "step");
-    terminal.type_in("\x03\n");
+    let [supervisor, step] = ["supervisor", "step"].map(|label| pid(&program, label));
+    let launcher = getpgid(Some(step)).unwrap();
+    terminal.type_in("\x03");
+    // The terminal sends the signal, then shows the key.
+    program.stdout.wait_for("^C");
+    wait_until_handled(launcher, supervisor);
+    terminal.type_in("\n");
     assert_eq!(program.status(), 1);
     assert!(!is_running(step));
 }
@@ -225,18 +249,26 @@ fn ctrl_c_also_ends_background_jobs_which_ignore_it() {
 /// Like `su -c`, the shell in the middle starts its step in a new session, and outlives a signal for a while.
 #[test]
 fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the_group() {
-    let su = r#"trap 'read line; exit 1' INT TERM; exec 3<&0; echo "su=$$;"; setsid ./step <&3 & wait"#;
-    for is_ctrl_c in [true, false] {
+    let su = r#"trap 'trap "" TERM; read line; exit 1' INT TERM; exec 3<&0; echo "su=$$;"; setsid ./step <&3 & wait"#;
+    let script = r#"echo "supervisor=$PPID;"; sh -c "$SU"; echo next"#;
+    // TERM ends the command at once, so its grace must not expire. After Ctrl-C, the command waits for the shell in the
+    // middle. Only then does the grace begin, after which the step gets its signal.
+    for (is_ctrl_c, grace) in [(true, "1"), (false, "1h")] {
         let name = fresh("su");
-        let mut command = tool(&["run", &name, "--grace", "1", "-c", r#"sh -c "$SU"; echo next"#]);
+        let mut command = tool(&["run", &name, "--grace", grace, "-c", script]);
         let (mut terminal, mut program) = Terminal::start(command.env("SU", su));
-        let [su, step] = ["su", "step"].map(|label| pid(&program, label));
-        match is_ctrl_c {
-            true => terminal.type_in("\x03"),
-            false => kill_process_group(getpgid(Some(su)).unwrap(), Signal::TERM).unwrap(),
+        let [supervisor, su, step] = ["supervisor", "su", "step"].map(|label| pid(&program, label));
+        let launcher = getpgid(Some(su)).unwrap();
+        if is_ctrl_c {
+            terminal.type_in("\x03");
+            program.stdout.wait_for("^C");
+        } else {
+            kill_process_group(launcher, Signal::TERM).unwrap();
         }
+        wait_until_handled(launcher, supervisor);
         assert_still_held(&name);
-        terminal.type_in("\n");
+        // One line ends the shell in the middle, and one the step's cleanup.
+        terminal.type_in("\n\n");
         program.status();
         assert!(!is_running(step), "{}", program.stdout);
     }

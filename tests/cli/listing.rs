@@ -6,7 +6,7 @@ use diesel_named_lock::NamedLock;
 use serde_json::Value;
 use testkit::{
     program::Program,
-    world::{connect, fresh, hold_elsewhere, id, is_mysql, skip, wait_until},
+    world::{connect, fresh, hold_elsewhere, id, is_mysql, skip, wait_until, wait_until_idle},
 };
 
 use crate::fixture::*;
@@ -32,6 +32,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     listing_server();
     let (quiet, contended) = (fresh("a"), fresh("z"));
     let (_quiet, held) = (hold_elsewhere(&quiet), hold_elsewhere(&contended));
+    wait_until_idle(held.id);
     let lock = NamedLock::new(&*contended).expect("a valid name").wait_forever();
     let mut conn = connect();
     let waiter = id(&mut conn);

@@ -41,8 +41,9 @@ fn a_worker_finishes_the_task_of_its_child() {
 #[test]
 fn the_cleanup_of_a_trap_finishes() {
     for line in [
-        "exec timeout 1h $LOCK ./cleanup",
-        "exec $LOCK timeout 1h ./cleanup",
+        // timeout(1) signals its child and then its group. The step awaits that, or it would hit the cleanup.
+        "exec timeout 1h $LOCK ./cleanup 240",
+        "exec $LOCK timeout 1h ./cleanup 240",
         "exec $LOCK ${LOCK:+$LOCK.inner} ./cleanup",
         "exec $LOCK bash -c 'exec > >(tee /dev/null); . ./cleanup'",
     ] {
@@ -53,7 +54,11 @@ fn the_cleanup_of_a_trap_finishes() {
 #[test]
 fn a_trap_waits_for_a_foreground_step_but_can_stop_a_background_one() {
     for (script, stdout) in [
-        (r#"trap "exit 3" TERM; (echo ready; sleep 2; echo step); :"#, "ready\nstep\n"),
+        // The loop keeps the shell alive for a signal that is late.
+        (
+            r#"trap "exit 3" TERM; (echo ready; sleep 2; echo step); for _ in $(seq 240); do sleep 1; done"#,
+            "ready\nstep\n",
+        ),
         (r#"trap "kill \$!; wait; exit 3" TERM; (echo ready; exec sleep 240) & wait"#, "ready\n"),
     ] {
         assert_bare_and_wrapped(&format!("exec $LOCK sh -c '{script}'"), terminate, 3, stdout);
@@ -86,7 +91,8 @@ fn what_is_left_running_is_killed_after_the_grace() {
 fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
     for (script, status, stdout, state) in [
         ("trap : EXIT TERM; (echo ready; sleep 1; echo step); echo done", 0, "ready\nstep\ndone\n", "succeeded"),
-        ("trap : EXIT TERM; (echo ready; sleep 240) & wait; echo done", 128 + 15, "ready\ndone\n", "failed"),
+        // The trap itself ends the shell, because the signal may arrive before `wait` has begun.
+        ("trap 'echo done; exit 0' TERM; (echo ready; sleep 240) & wait", 128 + 15, "ready\ndone\n", "failed"),
     ] {
         let database = database();
         init(&database, &["--jobs"]);
@@ -102,7 +108,9 @@ fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
 
 #[test]
 fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
-    let script = r#"trap 'setsid sleep 60 >&- 2>&- & echo "service=$!;"; exit 0' TERM
+    // The trap awaits the new session, because an orphan has only half a second to become a daemon.
+    let script = r#"trap 'setsid sleep 60 >&- 2>&- & echo "service=$!;"
+                          while [ $(cut -d" " -f6 /proc/$!/stat) != $! ]; do sleep 0.01; done; exit 0' TERM
                     echo ready; for _ in $(seq 2400); do sleep 0.1; done"#;
     let name = fresh("service");
     let mut program = Program::start(&mut tool(&["run", &name, "-c", script]));
@@ -133,7 +141,8 @@ fn a_reload_does_not_make_a_later_success_a_stop() {
 #[test]
 fn the_step_of_a_script_that_was_left_running_gets_term_in_time_for_the_cleanup() {
     let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
-    let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "-c", script]));
+    // The cleanup has half of the grace, which must be enough on a busy machine.
+    let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "--grace", "30", "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);
     assert_eq!(program.finish().stdout, "ready\ncleaned up\n");
