@@ -59,10 +59,23 @@ fn what_the_holder_had_not_committed_is_rolled_back_before_the_lock_is_free() {
     elsewhere.conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE = InnoDB")).unwrap();
     begin(&mut elsewhere.conn).unwrap();
     elsewhere.conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).unwrap();
+    // With 8,192 rows, the rollback takes much longer than the next holder's query.
+    elsewhere.conn.batch_execute(&format!("INSERT INTO {table} SELECT n FROM {table};").repeat(13)).unwrap();
+
+    // A locking read would wait for a late rollback, and a consistent read would hide its rows.
+    let mut next = connect();
+    next.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
+    let (waiter, has_rows) = (id(&mut next), format!("SELECT EXISTS (SELECT * FROM {table}) AS number"));
+    assert_eq!(number(&mut next, &has_rows), Some(1));
+    let section = std::thread::spawn({
+        let name = name.clone();
+        move || next.with_named_lock(&name, PATIENCE, |next| Ok::<_, NamedLockError>(number(next, &has_rows)))
+    });
+    wait_until_waiting(waiter);
 
     let mut conn = operator();
     assert!(break_lock(&mut conn, &name).unwrap().is_some());
-    assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table} FOR UPDATE")), Some(0));
+    assert_eq!(section.join().unwrap().unwrap(), Some(0), "the next holder saw rows that were not rolled back");
     conn.batch_execute(&format!("DROP TABLE {table}")).unwrap();
 }
 
