@@ -39,7 +39,7 @@ fn under_a_rain_of_kill_query(
             while !over.load(Ordering::Relaxed) {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
                 // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer on a busy machine.
-                thread::sleep(Duration::from_micros(fastrand::u64(..1000 * (1 + start.elapsed().as_secs()))));
+                thread::sleep(Duration::from_micros(fastrand::u64(..1000 << start.elapsed().as_secs().min(10))));
             }
         });
         let _over = scopeguard::guard((), |()| over.store(true, Ordering::Relaxed));

@@ -37,8 +37,9 @@ fn a_held_lock_is_listed_with_its_holder() {
 #[test]
 fn a_free_lock_is_not_listed() {
     let (name, scope) = scoped("freed");
-    drop(hold_elsewhere(name.as_str()));
-    wait_until("the lock to be free", || holder(name.as_str()).is_none());
+    let gone = hold_elsewhere(name.as_str()).id;
+    // The list may have a lock for a moment after it is free.
+    wait_until("its session to end", || holder(name.as_str()).is_none() && !is_alive(gone));
     let seen = named_locks(&mut operator()).unwrap();
     assert_eq!(seen.in_scope(&scope).collect::<Vec<_>>(), Vec::<&LockState>::new());
 }

@@ -52,7 +52,8 @@ fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_
     let name = fresh("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
-    let outcome = wait(Duration::from_millis(300));
+    // If the time ran out during the first try, which does not wait, no statement would fail.
+    let outcome = wait(Duration::from_millis(10_300));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
     let outcome = wait(Duration::from_secs(1));
     assert!(matches!(outcome, Err(NamedLockError::Timeout { .. })), "{outcome:?}");
