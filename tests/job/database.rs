@@ -103,14 +103,15 @@ pub fn not_before(next: SystemTime) -> JobOutcome<()> {
 
 pub const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
 
-pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 4";
+/// A busy machine may delay a ping by several seconds.
+pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 10";
 
 /// Returns once the server has ended an idle session with a longer timeout than [`SHORT_WAIT_TIMEOUT`].
 pub fn outlast_wait_timeout() {
     let name = fresh("idle");
     let mut idle = hold_elsewhere(&name);
-    idle.conn.batch_execute("SET wait_timeout = 5").unwrap();
-    assert_eq!(get_lock(&mut connect(), &name, 240), Some(1));
+    idle.conn.batch_execute("SET wait_timeout = 11").unwrap();
+    assert_eq!(get_lock(&mut connect(), &name, PATIENCE.as_secs() as u32), Some(1));
 }
 
 /// A midnight in 2030, in UTC.

@@ -1,7 +1,7 @@
 //! What becomes of a run: its value, its error, its panic, and what the ledger says of it.
 
 use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, Mutex},
     thread,
 };
@@ -76,7 +76,7 @@ fn a_panic_is_recorded_as_a_failure_and_goes_on() {
     let panic = catch_unwind(AssertUnwindSafe(|| {
         job.run(&mut conn, |conn| -> Result<(), JobError> {
             begin(conn)?;
-            std::panic::panic_any(String::from("out of paper"))
+            resume_unwind(Box::new(String::from("out of paper")))
         })
     }));
     assert_eq!(panic.unwrap_err().downcast_ref::<String>().map(String::as_str), Some("out of paper"));
@@ -196,7 +196,7 @@ impl std::fmt::Display for Untold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Fails => f.write_str("before").and(Err(std::fmt::Error)),
-            Self::Panics => panic!("not a string"),
+            Self::Panics => panic_on_purpose(),
             Self::Empty => Ok(()),
             Self::Job(error) => error.fmt(f),
         }

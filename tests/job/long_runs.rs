@@ -1,10 +1,15 @@
 //! Runs that outlast `wait_timeout`, and hosts that vanish.
 
+use std::time::Duration;
+
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, job::JobError};
 use testkit::{backend::DbConnection, proxy::Proxy, world::*};
 
 use crate::database::*;
+
+/// The limit also applies between the statements before the closure, which a busy machine may delay by several seconds.
+const IDLE_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_run_that_is_kept_alive_outlasts_wait_timeout() {
@@ -39,7 +44,7 @@ fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
     let job = job("vanishes").once_for(1).lock_per_key();
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
-    let outcome = job.clone().idle_limit(3 * SECOND).run_kept_alive(&mut conn, |watch, _| {
+    let outcome = job.clone().idle_limit(IDLE_LIMIT).run_kept_alive(&mut conn, |watch, _| {
         let _reset = scopeguard::guard((), |()| proxy.reset());
         proxy.partition();
         assert_free_soon(job.lock_name().as_str());
@@ -52,12 +57,12 @@ fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
 
 #[test]
 fn a_closure_that_is_idle_for_too_long_is_told_of_the_limit_and_the_remedy() {
-    let (database, job) = (database_with_ledger(), job("idle").once_per(DAY).idle_limit(3 * SECOND));
+    let (database, job) = (database_with_ledger(), job("idle").once_per(DAY).idle_limit(IDLE_LIMIT));
     let outcome = job.run(&mut database.connect(), |_| {
         assert_free_soon(job.name().as_str());
         QueryResult::Ok(())
     });
     let error = outcome.unwrap_err();
-    assert!(["idle limit of 3s", "`run_kept_alive`"].iter().all(|part| error.to_string().contains(part)), "{error}");
+    assert!(["idle limit of 10s", "`run_kept_alive`"].iter().all(|part| error.to_string().contains(part)), "{error}");
     assert!(matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. })));
 }

@@ -1,7 +1,11 @@
 //! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was dropped is not
 //! closed before `DROP DATABASE` waits for its transaction.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use diesel::{connection::SimpleConnection as _, result::Error, sql_query, sql_types::Text};
 use diesel_async::{RunQueryDsl, SimpleAsyncConnection};
@@ -16,10 +20,10 @@ use testkit::{
     backend::{AsyncDbConnection, Db},
     interrupting::InterruptingProxy,
     nonblocking::{
-        LONG, begin, drop_once, id, number,
+        begin, drop_once, id, number,
         polling::{connect_slowly_to, connect_to, is_marked, polled},
     },
-    world::{assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
+    world::{NEVER, assert_free, assert_free_soon, fresh, hold_elsewhere, is_alive, kill, wait_until},
 };
 
 use crate::database::{
@@ -139,7 +143,7 @@ async fn a_panic_is_recorded_as_a_failure_and_goes_on() {
             let mut conn = connect_to(&url).await;
             let run = job.run(&mut conn, async |conn| -> Result<(), JobError> {
                 begin(conn).await?;
-                std::panic::panic_any(String::from("out of paper"))
+                std::panic::resume_unwind(Box::new(String::from("out of paper")))
             });
             run.await
         }
@@ -253,12 +257,14 @@ async fn what_the_work_leaves_uncommitted_is_committed_if_it_succeeds_and_rolled
 async fn dropped_in_the_work_a_run_is_abandoned_and_its_lock_free() {
     let (database, job) = (database_with_ledger(), hourly("dropped"));
     let mut conn = connect_to(&database.tcp_url()).await;
-    let begun = || matches!(job_state(&database, &job), Some(JobState::Running));
+    let works = AtomicBool::new(false);
+    let begun = || works.load(Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
     let work = async |_: &mut AsyncDbConnection| {
-        tokio::time::sleep(LONG).await;
+        works.store(true, Ordering::Relaxed);
+        tokio::time::sleep(NEVER).await;
         Ok::<_, JobError>(())
     };
-    drop_once(job.run(&mut conn, work), "the start is recorded", begun).await;
+    drop_once(job.run(&mut conn, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
     assert_eq!(last_run(&database, &job).state, JobState::Abandoned);
     let refused = run(&job, &mut conn).await;
@@ -453,9 +459,13 @@ async fn a_job_within_a_value_can_be_spawned_and_frees_its_lock_if_it_is_dropped
     let mut shop = Shop(connect_to(&database.tcp_url()).await);
     let open = job.run_within(&mut shop, |shop| &mut shop.0, async |shop| Ok(begin(&mut shop.0).await?)).await;
     assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
-    let endless =
-        job.run_within(&mut shop, |shop| &mut shop.0, async |_| std::future::pending::<Result<(), Error>>().await);
-    drop_once(endless, "the start", || last_run(&database, &job).state == JobState::Running).await;
+    let works = AtomicBool::new(false);
+    let work = async |_: &mut Shop| {
+        works.store(true, Ordering::Relaxed);
+        std::future::pending::<Result<(), Error>>().await
+    };
+    let begun = || works.load(Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
+    drop_once(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
 
     let (mut shop, spawned) = (Shop(connect_to(&database.tcp_url()).await), job.clone());

@@ -48,13 +48,14 @@ fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     }
 }
 
-/// On the real clock. The wait is longer than the idle limit.
+/// On the real clock. The call is as early as the tolerance allows, so that it outlasts an idle limit which is long
+/// enough for a busy machine.
 #[test]
 fn an_early_call_waits_for_the_boundary() {
     let database = database_with_ledger();
     let mut conn = database.connect();
-    let boundary = server_time(&mut conn).unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs() + 6;
-    let job = job("early").once_per(DAY).offset(Duration::from_secs(boundary % DAY.as_secs())).idle_limit(4 * SECOND);
+    let boundary = server_time(&mut conn).unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs() + 10;
+    let job = job("early").once_per(DAY).offset(Duration::from_secs(boundary % DAY.as_secs())).idle_limit(8 * SECOND);
     let outcome = job.run_with(&mut conn, |conn, run| server_time(conn).map(|now| (now, run.period.unwrap())));
     let Ok(JobOutcome::Ran((started, period))) = outcome else { panic!("{outcome:?}") };
     assert_eq!(period.start, UNIX_EPOCH + Duration::from_secs(boundary));

@@ -49,7 +49,7 @@ fn of_three_machines_that_fire_one_after_the_other_one_runs_the_job() {
 #[test]
 fn a_run_whose_process_is_killed_shows_as_abandoned_and_is_due_at_once() {
     let (database, job) = (database_with_ledger(), job("killed"));
-    let mut first = machine(&database, &job, PATIENCE);
+    let mut first = machine(&database, &job, NEVER);
     first.go();
     assert_eq!(first.hear(), "working");
     let mut other = machine(&database, &job, Duration::ZERO);

@@ -106,7 +106,7 @@ fn what_work_that_fails_leaves_uncommitted_is_rolled_back_and_the_failure_is_rec
         let panicked = catch_unwind(AssertUnwindSafe(|| {
             panicking.run(&mut conn, |conn| -> Result<(), JobError> {
                 leave(conn, before);
-                panic!("on purpose")
+                panic_on_purpose()
             })
         }));
         assert!(panicked.is_err(), "{before}");
@@ -135,6 +135,8 @@ fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
         assert_eq!(matches!(outcome, Err(JobError::NotRecorded { .. })), succeeds, "{outcome:?}");
         conn.transaction(|_| QueryResult::Ok(())).unwrap();
         assert_eq!(written(&database), Some(0), "{outcome:?}");
+        // The server may end a closed session only after the next round's wait for its row locks has timed out.
+        other.batch_execute("ROLLBACK").unwrap();
     }
 }
 
@@ -198,7 +200,8 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_reported_as_run
         job.run(&mut conn, |conn| {
             conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)"))?;
             block.iter().for_each(|statement| backup.batch_execute(statement).unwrap());
-            scope.spawn(|| {
+            // The thread owns the backup's connection, so that its failure also ends the job's wait.
+            scope.spawn(move || {
                 let waits = format!(
                     "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST
                      WHERE ID = {own} AND (INFO LIKE 'COMMIT%' OR INFO LIKE 'UPDATE%')"

@@ -43,8 +43,8 @@ fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
 fn a_panic_an_open_transaction_and_a_swapped_connection_are_no_success_and_free_the_lock() {
     let (database, job) = (database_with_ledger(), job("within").once_for(1));
     let mut shop = shop(&database);
-    catch_unwind(AssertUnwindSafe(|| within(&job, &mut shop, |_| panic!("no paper")))).unwrap_err();
-    assert!(matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: no paper"));
+    catch_unwind(AssertUnwindSafe(|| within(&job, &mut shop, |_| panic_on_purpose()))).unwrap_err();
+    assert!(matches!(database.status(&job).state, JobState::Failed { error, .. } if error == "panicked: on purpose"));
     let open = within(&job, &mut shop, |shop| begin(&mut shop.conn).unwrap());
     assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
     let swapped = within(&job, &mut shop, |shop| std::mem::swap(&mut shop.conn, &mut shop.spare));
