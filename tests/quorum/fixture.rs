@@ -21,6 +21,9 @@ pub const NAMES: [&str; 3] = ["a", "b", "c"];
 /// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes respond within it.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
+/// For tests that outlast the idle limit. A healthy node may be late by a third of it before it counts as lost.
+pub const SHORT_IDLE_LIMIT: Duration = ANSWER_WITHIN.saturating_mul(3);
+
 pub type TestQuorum = Quorum<Manager>;
 
 /// Servers that only get healthy treatment, for all tests of this program.
@@ -53,9 +56,14 @@ pub fn quorum_of(servers: &[Server; 3]) -> TestQuorum {
     nodes(urls(servers)).answer_within(ANSWER_WITHIN).build().unwrap()
 }
 
-/// The same over healthy nodes, none of which is left out because it is late.
+/// Leaves no node out because it is late, so the test must not need it to give up on one.
+pub fn patient_quorum_of(servers: &[Server; 3]) -> TestQuorum {
+    nodes(urls(servers)).answer_within(PATIENCE).build().unwrap()
+}
+
+/// A patient quorum over the shared servers.
 pub fn quorum() -> TestQuorum {
-    nodes(urls(servers())).answer_within(PATIENCE).build().unwrap()
+    patient_quorum_of(servers())
 }
 
 pub fn urls(servers: &[Server; 3]) -> [&str; 3] {

@@ -15,7 +15,7 @@ use test_server::Server;
 use testkit::{
     backend::Db,
     clusters::{WITHOUT_INNODB, kill_9, start, stop},
-    world::{PATIENCE, begin, fresh, is_mysql, number, release_lock, skip, wait_until},
+    world::{PATIENCE, begin, fresh, is_mysql, number, panic_on_purpose, release_lock, skip, wait_until},
 };
 
 use crate::fixture::*;
@@ -64,7 +64,7 @@ fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is
     assert!(servers[0].ends_within(PATIENCE));
     servers[0].start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
     set_read_only(&servers[1], "ON");
-    let quorum = quorum_of(&servers);
+    let quorum = patient_quorum_of(&servers);
     for _ in 0..2 {
         let home: Outcome<_> = quorum.run(&unheld_lock(), |conn| Ok(port(conn)));
         assert_eq!(home.unwrap(), port(&mut connect_to(&servers[2])));
@@ -74,7 +74,7 @@ fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is
 #[test]
 fn a_section_that_waited_while_another_server_was_promoted_runs_there() {
     let (servers, ports) = one_primary();
-    let (quorum, name) = (quorum_of(&servers), fresh("waited"));
+    let (quorum, name) = (patient_quorum_of(&servers), fresh("waited"));
     let mut first = hold_the_first(&servers, &name);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| quorum.run(&lock(&name), |conn| Outcome::Ok(port(conn))));
@@ -89,7 +89,7 @@ fn a_section_that_waited_while_another_server_was_promoted_runs_there() {
 #[test]
 fn a_guard_gives_the_connection_of_the_promoted_server_unless_a_transaction_is_open_on_the_other() {
     let (servers, ports) = one_primary();
-    let (quorum, name) = (quorum_of(&servers), fresh("promoted"));
+    let (quorum, name) = (patient_quorum_of(&servers), fresh("promoted"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     let begun = guard.with_conn(|conn| begin(conn).map(|()| port(conn)));
     assert_eq!(begun.unwrap().unwrap(), ports[0]);
@@ -125,10 +125,10 @@ fn a_section_that_marks_its_connection_broken_is_ok_if_no_transaction_is_open() 
 #[test]
 fn a_home_that_is_lost_by_the_panic_of_a_hook_is_acquired_again() {
     let (quorum, name) = (quorum(), fresh("hook"));
-    let mut guard = quorum.acquire(&lock(&name).idle_limit(Duration::from_secs(12))).unwrap();
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(|conn| {
         let home = port(conn);
-        conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic!("on purpose"));
+        conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic_on_purpose());
         home
     });
     wait_for_more_than_a_second();
@@ -152,7 +152,7 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
                 Outcome::Ok(())
             })
         });
-        is_stopped.recv().unwrap();
+        is_stopped.recv_timeout(PATIENCE).expect("the home to be stopped");
         let next = quorum.run(&lock.clone().timeout(Duration::from_secs(90)), |_| Outcome::Ok(()));
         signal(&servers[0], Signal::CONT);
         next.expect("the other two nodes are a majority");
@@ -164,13 +164,15 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
 
 #[test]
 fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_is_no_loss() {
-    let lock = unheld_lock().idle_limit(Duration::from_secs(12));
-    quorum().run(&lock, |conn| Outcome::Ok(conn.batch_execute("DO SLEEP(17)")?)).unwrap();
+    let lock = unheld_lock().idle_limit(SHORT_IDLE_LIMIT);
+    // The statement also outlasts the first check after the limit.
+    let statement = format!("DO SLEEP({})", SHORT_IDLE_LIMIT.as_secs() * 4 / 3 + 1);
+    quorum().run(&lock, |conn| Outcome::Ok(conn.batch_execute(&statement)?)).unwrap();
 }
 
 #[test]
 fn a_hundred_callers_on_pools_of_eight_all_run_on_the_home() {
-    let (quorum, home) = (quorum_of(servers()), port(&mut connect_to(&servers()[0])));
+    let (quorum, home) = (quorum(), port(&mut connect_to(&servers()[0])));
     let call = || quorum.run(&unheld_lock(), |conn| Outcome::Ok(number(conn, "SELECT @@port + SLEEP(0.05) AS number")));
     let ports =
         thread::scope(|scope| [(); 100].map(|()| scope.spawn(call)).map(|caller| caller.join().unwrap().unwrap()));
@@ -186,12 +188,15 @@ fn as_many_guards_as_a_pool_has_connections_are_held_at_once_and_one_more_is_ref
 
 #[test]
 fn a_pool_of_the_home_that_other_code_has_filled_is_waited_for() {
+    /// The home has only the last tenth of this time to report its full pool. After that, it counts as silent.
+    const WITHIN: Duration = Duration::from_secs(30);
+
     let pools = urls(servers()).map(pool_to);
-    let quorum = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
+    let quorum = nodes_of(&pools).answer_within(WITHIN).build().unwrap();
     let (mut taken, start) = ([(); 8].map(|()| pools[0].get().unwrap()), Instant::now());
     let home = port(&mut taken[0]);
     let section = thread::spawn(move || quorum.run(&unheld_lock(), |conn| Outcome::Ok(port(conn))));
-    wait_until("the response time limit to pass", || start.elapsed() > ANSWER_WITHIN);
+    wait_until("the response time limit to pass", || start.elapsed() > WITHIN);
     drop(taken);
     assert_eq!(section.join().unwrap().unwrap(), home);
 }

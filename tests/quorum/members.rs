@@ -6,7 +6,7 @@ use diesel_named_lock::quorum::{NodeState, QuorumError};
 use testkit::{
     clusters::{resume, stop},
     proxy::Proxy,
-    world::{SOON, fresh, id, wait_until},
+    world::{LONG_PATIENCE, SOON, fresh, id, wait_at_most, wait_until},
 };
 
 use crate::fixture::*;
@@ -24,6 +24,8 @@ fn a_session_that_is_killed_is_noticed_and_one_of_three_costs_nothing() {
     wait_until("the loss to be noticed", || guard.nodes() == ["a", "c"]);
     assert!(!guard.is_lost() && !guard.watch().lost(Duration::ZERO));
     guard.release().expect("two of three");
+    // The lost node may have been acquired again, and the release does not wait for it.
+    assert_free(servers(), &name);
 
     let mut guard = quorum.acquire(&often).unwrap();
     let held = holders(servers(), &name);
@@ -105,7 +107,8 @@ fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
         kill_9(&servers[node]);
         wait_until("the loss to be noticed", || guard.nodes().len() == 2);
         servers[node].start_again().unwrap();
-        wait_until("the node to count again", || guard.nodes() == NAMES);
+        // The pauses of the pool, of the probe and of the guard add up to half a minute.
+        wait_at_most(LONG_PATIENCE, "the node to count again", || guard.nodes() == NAMES);
     }
     assert!(!guard.is_lost());
     guard.with_conn(|conn| assert!(holders(&servers, &name).contains(&Some(id(conn))))).unwrap();
@@ -121,7 +124,8 @@ fn a_node_that_was_down_at_first_is_acquired_later() {
     let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
     assert_eq!(guard.nodes(), ["b", "c"]);
     servers[0].start_again().unwrap();
-    wait_until("the node to count", || guard.nodes() == NAMES);
+    // The pauses of the pool, of the probe and of the guard add up to half a minute.
+    wait_at_most(LONG_PATIENCE, "the node to count", || guard.nodes() == NAMES);
     kill_9(&servers[1]);
     guard.release().expect("a and c");
 }

@@ -10,7 +10,7 @@ use diesel_named_lock::quorum::{NodeState, QuorumBuilder, QuorumError};
 use testkit::{
     clusters::{resume, stop},
     proxy::Proxy,
-    world::{Manager, PATIENCE, fresh, id, number, wait_until},
+    world::{Manager, NEVER, PATIENCE, fresh, id, number, wait_until},
 };
 
 use crate::fixture::*;
@@ -222,7 +222,8 @@ fn a_section_survives_the_kill_of_one_node_and_not_of_two() {
 fn a_node_that_was_restarted_in_a_section_does_not_confirm() {
     let mut servers = start_three();
     let (quorum, name) = (quorum_of(&servers), fresh("restarted"));
-    let guard = quorum.acquire(&lock(&name)).unwrap();
+    // However long the restarts take, only the release finds out about them.
+    let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     for node in [1, 2] {
         kill_9(&servers[node]);
         servers[node].start_again().unwrap();

@@ -20,7 +20,7 @@ use diesel_named_lock::{
 use testkit::{
     backend::DbConnection,
     failing::*,
-    world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, release_lock, wait_until},
+    world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, panic_on_purpose, release_lock, wait_until},
 };
 
 use crate::fixture::*;
@@ -54,7 +54,7 @@ fn the_error_of_the_closure_comes_back_and_the_lock_is_free() {
 #[test]
 fn the_lock_is_free_after_a_panic_in_the_closure() {
     let (quorum, name) = (quorum(), fresh("panic"));
-    let section = || quorum.run(&lock(&name), |_| -> Outcome { panic!("on purpose") });
+    let section = || quorum.run(&lock(&name), |_| -> Outcome { panic_on_purpose() });
     catch_unwind(AssertUnwindSafe(section)).expect_err("the panic");
     assert_free(servers(), &name);
     quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("the turn has ended, too");
@@ -200,10 +200,11 @@ fn a_node_whose_pool_has_no_other_connection_is_not_taken_for_silent_while_a_sec
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
     let name = fresh("only_one");
     let _first = hold_the_first(servers(), &name);
-    // Five looks at the node. On a busy machine, a tenth of the response time limit may be too short to find the pool in use.
+    // The section looks at the node three times. On a busy machine, a tenth of the response time limit may be too short
+    // to find the pool in use.
     wait_until("a section to wait for all of its time", || {
-        let quorum = nodes_of(&pools).answer_within(Duration::from_secs(1)).build().unwrap();
-        let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(6)), |_| Outcome::Ok(()));
+        let quorum = nodes_of(&pools).answer_within(Duration::from_secs(5)).build().unwrap();
+        let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(16)), |_| Outcome::Ok(()));
         outcome.is_err_and(|error| error.is_timeout())
     });
 }
@@ -242,11 +243,11 @@ fn a_long_wait_costs_no_node() {
 #[test]
 fn a_guard_that_is_used_again_and_again_keeps_its_home() {
     let (quorum, name) = (quorum(), fresh("used"));
-    let mut guard = quorum.acquire(&lock(&name).idle_limit(Duration::from_secs(12))).unwrap();
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(id).unwrap();
     let start = Instant::now();
     // After a silence of two thirds of the idle limit, a member counts as lost.
-    while start.elapsed() < Duration::from_secs(9) {
+    while start.elapsed() < SHORT_IDLE_LIMIT * 3 / 4 {
         thread::sleep(Duration::from_millis(100));
         assert_eq!(guard.with_conn(id).unwrap(), home);
         assert_eq!(guard.nodes(), NAMES);
@@ -257,7 +258,7 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 
 #[test]
 fn a_closure_may_leave_its_connection_alone_for_almost_as_long_as_the_idle_limit() {
-    let (quorum, name, limit) = (quorum(), fresh("alone"), Duration::from_secs(15));
+    let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
     // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is queried again.
     guard.with_conn(|_| thread::sleep(limit * 7 / 10)).unwrap();
@@ -304,7 +305,7 @@ fn what_a_closure_that_panicked_has_left_on_its_connection_reaches_no_other_user
         quorum.run(&lock(&name), |conn| -> Outcome {
             session = id(conn);
             conn.batch_execute("BEGIN; SET SESSION sql_mode = 'ANSI_QUOTES'")?;
-            panic!("on purpose")
+            panic_on_purpose()
         })
     };
     catch_unwind(AssertUnwindSafe(section)).expect_err("the panic");
@@ -316,9 +317,11 @@ fn what_a_closure_that_panicked_has_left_on_its_connection_reaches_no_other_user
 
 #[test]
 fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
-    assert_no_hang(|| {
+    // The start of the servers is not part of the time limit.
+    let urls = urls(servers());
+    assert_no_hang(move || {
         let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
-        let quorum = nodes_of(&urls(servers()).map(pool)).answer_within(PATIENCE).build().unwrap();
+        let quorum = nodes_of(&urls.map(pool)).answer_within(PATIENCE).build().unwrap();
         assert!(quorum.run(&unheld_lock(), failing_query).is_err());
         assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
     });

@@ -7,7 +7,7 @@ use testkit::{
         group::{Mode, start_group, switch_over_to},
         kill_9,
     },
-    world::{fresh, skip},
+    world::{LONG_PATIENCE, fresh, skip, wait_at_most},
 };
 
 use super::*;
@@ -113,7 +113,7 @@ fn wait_for_primary(members: &[Server]) -> &Server {
     let accepts_writes =
         |member: &&Server| number(&mut connect_to(member), "SELECT @@super_read_only AS number") == Some(0);
     let mut primary = None;
-    wait_until("another primary", || {
+    wait_at_most(LONG_PATIENCE, "another primary", || {
         primary = members.iter().find(accepts_writes);
         primary.is_some()
     });
