@@ -1,12 +1,12 @@
 //! Waiting for a permit: in the server's order, until the timeout.
 
 use std::{
-    sync::Mutex,
+    sync::{Mutex, mpsc},
     thread,
     time::{Duration, Instant},
 };
 
-use diesel::connection::SimpleConnection;
+use diesel::connection::{Connection, InstrumentationEvent, SimpleConnection};
 use diesel_named_lock::NamedLockError;
 use log::Level;
 
@@ -68,12 +68,23 @@ fn the_first_in_line_times_out_and_the_next_one_is_first() {
     let holding = hold(permits(&name, 1).permit());
     for millis in [1, 80, 300, 1000] {
         let timeout = Duration::from_millis(millis);
-        let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
-        kill(head.id);
-        head.outcome().0.unwrap_err();
-        assert_free_soon(&turnstile(&name));
-        let start = Instant::now();
         let mut conn = connect();
+        let (head, turnstile) = (id(&mut conn), turnstile(&name));
+        let (queued, next) = mpsc::channel();
+        // The hook runs on the thread of the first in line, which therefore can't time out before the next one waits.
+        conn.set_instrumentation({
+            let (turnstile, mut permit) = (turnstile.clone(), Some(permits(&name, 1).permit().timeout(LONG)));
+            move |event: InstrumentationEvent<'_>| {
+                if matches!(event, InstrumentationEvent::FinishQuery { .. })
+                    && let Some(permit) = permit.take_if(|_| holder(&turnstile) == Some(head))
+                {
+                    let next = start(permit);
+                    wait_until_waiting(next.id);
+                    queued.send(next).unwrap();
+                }
+            }
+        });
+        let start = Instant::now();
         let outcome: Outcome<()> = permits(&name, 1).permit().timeout(timeout).run(&mut conn, |_| Ok(()));
         let took = start.elapsed();
         match outcome {
@@ -84,7 +95,12 @@ fn the_first_in_line_times_out_and_the_next_one_is_first() {
             }
             other => panic!("{other:?}"),
         }
-        assert_free(&turnstile(&name));
+        let next = next.try_recv().expect("a section that waited behind the first in line");
+        assert_ne!(holder(&turnstile), Some(head), "a section that has timed out has left the line");
+        wait_until("the next one to be first in line", || holder(&turnstile) == Some(next.id));
+        kill(next.id);
+        next.outcome().0.unwrap_err();
+        assert_free_soon(&turnstile);
     }
     holding.end().unwrap();
     assert_all_free(&name, 1);
@@ -130,10 +146,10 @@ fn the_execution_time_limit_of_a_session_of_mysql_shortens_no_wait() {
     let name = fresh("limited");
     let holding = hold(permits(&name, 1).permit());
     let mut conn = connect();
-    // Longer than a release takes on a busy machine.
-    conn.batch_execute("SET max_execution_time = 300").unwrap();
+    // The limit applies to each statement of the wait and to the release, which may stall on a busy machine.
+    conn.batch_execute("SET max_execution_time = 5000").unwrap();
     let permit = permits(&name, 1).permit();
-    for timeout in [400, 1000].map(Duration::from_millis) {
+    for timeout in [5400, 6000].map(Duration::from_millis) {
         match permit.clone().timeout(timeout).run(&mut conn, |_| Outcome::Ok(())) {
             Err(NamedLockError::Timeout { waited, .. }) => assert!(waited >= timeout, "{waited:?} of {timeout:?}"),
             other => panic!("{other:?}"),
