@@ -84,7 +84,10 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
 }
 
 mod galera {
-    use std::sync::Barrier;
+    use std::sync::{
+        Barrier,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    };
 
     use testkit::clusters::{connect_to, galera::Cluster, side_by_side};
 
@@ -98,9 +101,13 @@ mod galera {
         let (cluster, barrier) = (Cluster::start(), Barrier::new(2));
         let current = definitions(&mut database_of("54a3d8e").connect());
         for round in 0..20 {
+            let ready = AtomicU32::new(0);
             side_by_side::<2, _>(|node| {
                 let mut conn = connect_to(&cluster.nodes[node]);
                 conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS new_{round}; USE new_{round}")).unwrap();
+                ready.fetch_add(1, SeqCst);
+                // Unlike the barrier, this wait fails if the other node's thread has failed.
+                wait_until("both nodes to have the database", || ready.load(SeqCst) == 2);
                 barrier.wait();
                 conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
                 assert_eq!(definitions(&mut conn), current);

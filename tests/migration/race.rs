@@ -17,9 +17,11 @@ fn start_all(database: &Database, migrations: &TempDir) -> Vec<Process> {
     processes
 }
 
-/// The process that holds the lock, taken out of the others.
+/// Waits until the process that holds the lock is at the gate, and takes it out of the others.
 fn take_holder(processes: &mut Vec<Process>, lock_name: &str) -> Process {
     let holder = holder(lock_name).expect("a holder");
+    // A visible table does not show that its statement has ended, and an earlier kill could end the batch there.
+    wait_until_waiting(holder);
     let index = processes.iter().position(|process| process.connection_id == holder).expect("one of the processes");
     processes.remove(index)
 }

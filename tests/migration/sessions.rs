@@ -35,6 +35,8 @@ use crate::fixture::*;
 fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
     const SIDE_BY_SIDE: u64 = 6;
     const ROUNDS: u64 = 8;
+    // The start of the server is not part of the time limit.
+    server();
     let (outcomes, ended) = mpsc::channel();
     let hung = Arc::new(AtomicU32::new(0));
     let mut threads = Vec::new();
@@ -173,7 +175,7 @@ impl MigrationSource<Db> for Panics {
 impl Migration<Db> for Panics {
     fn run(&self, conn: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
         conn.batch_execute("SET foreign_key_checks = 0")?;
-        panic!("on purpose")
+        panic_on_purpose()
     }
 
     fn revert(&self, _: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {

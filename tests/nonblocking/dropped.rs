@@ -217,6 +217,8 @@ async fn assert_free_soon_of_async(name: String) {
 
 #[test]
 fn the_end_of_the_runtime_frees_the_lock() {
+    // The start of the server is not part of the time limit.
+    world::server();
     let name = fresh("runtime");
     let runtime = Runtime::new().unwrap();
     runtime.spawn({

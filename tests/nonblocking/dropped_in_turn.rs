@@ -78,7 +78,7 @@ async fn in_turn<P: ConnectionPool<Db>>(pool: P) {
 
 async fn by_a_guard_in_turn<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_guard_in_turn"), NamedLockPool::new(pool));
-    let lock = NamedLock::new(&*name).unwrap();
+    let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
     let section = async |wait| {
         let section = async {
             let mut guard = locks.acquire(&lock).await?;

@@ -23,7 +23,7 @@ use testkit::{
         polling::{connect_slowly_to, polled},
         table,
     },
-    world::{SOON, assert_free_soon, fresh, server},
+    world::{PATIENCE, SOON, assert_free_soon, fresh, server},
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -73,7 +73,7 @@ async fn is_killed_at_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
             transaction.unwrap();
         }
     });
-    locked.notified().await;
+    timeout(PATIENCE, locked.notified()).await.expect("the other session locks the row");
     let update = format!("UPDATE {table} SET n = 3");
     let section = locks.with_named_lock(&*name, SOON, async |conn| {
         let late = timeout(Duration::from_millis(100), sql_query(&update).execute(conn)).await;

@@ -18,7 +18,9 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     nonblocking::{bb8_of, begin, connect, deadpool_of, id, number, until},
-    world::{SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill},
+    world::{
+        PATIENCE, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, kill, panic_on_purpose,
+    },
 };
 
 #[tokio::test]
@@ -84,12 +86,12 @@ async fn a_panic_of_the_closure_releases_the_lock_and_is_resumed() {
         async move {
             let mut conn = connect().await;
             let section =
-                conn.with_named_lock(&*name, SOON, async |_| -> Result<(), NamedLockError> { panic!("of the work") });
+                conn.with_named_lock(&*name, SOON, async |_| -> Result<(), NamedLockError> { panic_on_purpose() });
             section.await
         }
     });
     let panic = task.await.unwrap_err().into_panic();
-    assert_eq!(panic.downcast_ref(), Some(&"of the work"));
+    assert_eq!(panic.downcast_ref(), Some(&"on purpose"));
     assert_free(&name);
 }
 
@@ -239,11 +241,11 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
                 .await
             });
             let mut computing = pin!(computing);
-            poll_fn(|cx| {
+            let responded = poll_fn(|cx| {
                 let _ = computing.as_mut().poll(cx);
                 if AtomicBool::load(&is_responded, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
-            })
-            .await;
+            });
+            tokio::time::timeout(PATIENCE, responded).await.expect("a response to a ping");
         }
         Ok::<_, NamedLockError>(())
     });
@@ -267,7 +269,7 @@ async fn an_invalid_name_is_refused_and_the_connection_serves() {
 }
 
 fn panics_before_its_future<C>(_: &mut C) -> Ready<QueryResult<()>> {
-    panic!("before the future")
+    panic_on_purpose()
 }
 
 #[tokio::test]

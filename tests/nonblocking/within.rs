@@ -7,7 +7,7 @@ use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
 use testkit::{
     backend::AsyncDbConnection,
     nonblocking::*,
-    world::{assert_free, fresh, holder},
+    world::{assert_free, fresh, holder, panic_on_purpose},
 };
 use tokio::sync::Mutex;
 
@@ -63,7 +63,7 @@ async fn a_panic_frees_the_lock_even_if_the_connection_is_no_longer_found() {
         let mut lent = shop.clone().lock_owned().await;
         let work = async move |shop: &mut Shop| -> QueryResult<()> {
             shop.0.truncate(connections_left);
-            panic!("on purpose")
+            panic_on_purpose()
         };
         let task = tokio::spawn(async move { lock.run_within(&mut *lent, first, work).await });
         assert!(task.await.unwrap_err().is_panic());

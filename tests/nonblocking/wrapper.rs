@@ -14,7 +14,7 @@ use testkit::{
     backend::AsyncDbConnection,
     interrupting::InterruptingProxy,
     nonblocking::polling::for_the_driver,
-    world::{SOON, assert_free, assert_free_soon, fresh, holder, id, kill, number, server},
+    world::{SOON, assert_free, assert_free_soon, fresh, holder, id, kill, number, panic_on_purpose, server},
 };
 use tokio::task::spawn_blocking;
 
@@ -47,7 +47,7 @@ fn wrapped_several_locks_are_held_by_the_session_and_nested_sections_by_the_same
 #[test]
 fn wrapped_a_panic_in_the_closure_releases_the_lock_and_the_connection_serves() {
     let (name, mut conn) = (fresh("panic"), connect());
-    let section = || conn.with_named_lock(&*name, SOON, |_| -> Result<(), NamedLockError> { panic!("of the closure") });
+    let section = || conn.with_named_lock(&*name, SOON, |_| -> Result<(), NamedLockError> { panic_on_purpose() });
     assert!(catch_unwind(AssertUnwindSafe(section)).is_err());
     assert_free(&name);
     conn.with_named_lock(&*name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();

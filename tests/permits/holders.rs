@@ -68,7 +68,7 @@ fn a_permit_is_free_after_every_way_out_of_its_section() {
     assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
     assert_all_free(&name, 1);
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        permit.run(&mut conn, |_| -> Outcome<()> { panic!("on purpose") }).unwrap();
+        permit.run(&mut conn, |_| -> Outcome<()> { panic_on_purpose() }).unwrap();
     }));
     assert!(panicked.is_err());
     assert_all_free(&name, 1);

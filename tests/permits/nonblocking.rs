@@ -25,7 +25,11 @@ use tokio::{
     time::sleep,
 };
 
-use testkit::{backend::AsyncDbConnection, world::*};
+use testkit::{
+    backend::AsyncDbConnection,
+    nonblocking::{drop_once, until},
+    world::*,
+};
 
 use crate::fixture::*;
 
@@ -54,10 +58,7 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
         static MOST: AtomicU32 = AtomicU32::new(0);
         async fn work() -> Outcome<()> {
             MOST.fetch_max(RUNNING.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            // As many as there are permits.
-            while MOST.load(Ordering::SeqCst) < 3 {
-                sleep(Duration::from_millis(1)).await;
-            }
+            until("as many as there are permits", || MOST.load(Ordering::SeqCst) >= 3).await;
             sleep(Duration::from_millis(3)).await;
             RUNNING.fetch_sub(1, Ordering::SeqCst);
             Ok(())
@@ -102,19 +103,6 @@ fn shared_and_exclusive_exclude_each_other() {
     });
 }
 
-/// Polls the future until the condition is true.
-async fn poll_until(future: impl Future, condition: impl Fn() -> bool) {
-    let met = async {
-        while !condition() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::select! {
-        _ = future => panic!("it has ended"),
-        () = met => {}
-    }
-}
-
 /// In line for the turnstile, as the first in line, and in the closure.
 #[test]
 fn a_section_that_is_dropped_leaves_its_permit_and_its_place() {
@@ -125,9 +113,9 @@ fn a_section_that_is_dropped_leaves_its_permit_and_its_place() {
         let [first_id, second_id, third_id] = [id(&mut first).await, id(&mut second).await, id(&mut third).await];
         {
             let mut head = Box::pin(permit.run(&mut first, async |_| Outcome::Ok(())));
-            poll_until(&mut head, || holder(&turnstile(&name)) == Some(first_id)).await;
+            drop_once(&mut head, "it is first in line", || holder(&turnstile(&name)) == Some(first_id)).await;
             let behind = permit.run(&mut second, async |_| Outcome::Ok(()));
-            poll_until(behind, || is_in_state(second_id, "User lock")).await;
+            drop_once(behind, "it is in line", || is_in_state(second_id, "User lock")).await;
         }
         wait_until("the turnstile to be free", || holder(&turnstile(&name)).is_none());
         tokio::task::spawn_blocking(move || holding.end().unwrap()).await.unwrap();
@@ -136,7 +124,7 @@ fn a_section_that_is_dropped_leaves_its_permit_and_its_place() {
             Outcome::Ok(())
         });
         // Otherwise what it has sent may be executed after its end.
-        poll_until(section, || holder(&slot(&name, 1)) == Some(third_id)).await;
+        drop_once(section, "the permit is held", || holder(&slot(&name, 1)) == Some(third_id)).await;
     });
     assert_free_soon(&slot(&name, 1));
     assert_all_free(&name, 1);

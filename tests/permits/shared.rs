@@ -119,12 +119,15 @@ fn a_timeout_names_the_lock_that_was_awaited_and_its_holder() {
 fn a_killed_exclusive_section_frees_all_at_once_and_is_lost() {
     let name = fresh("killed");
     let writer = hold(lock(&name).exclusive());
-    kill(writer.id);
+    let killed = writer.id;
+    kill(killed);
     assert_free_soon(&shared_turnstile(&name));
     let reader = hold(lock(&name).shared());
     let lost = writer.end();
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
     reader.end().unwrap();
+    // The server releases the locks of a killed session one by one.
+    wait_until("the killed session to be gone", || !is_alive(killed));
     assert_all_free(&name);
 }
 

@@ -64,7 +64,7 @@ impl HandleLockEvent for Handler {
 
 fn locks() -> (Locks, Arc<Told>) {
     let told = Arc::new(Told::default());
-    let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(SOON * 10);
+    let locks = NamedLockPool::builder(pool_without_ping(2)).max_hand_off_time(SOON * 10);
     (locks.event_handler(Box::new(Handler(told.clone()))).build(), told)
 }
 
@@ -154,7 +154,7 @@ struct PanicsAtHandOffs;
 
 impl HandleLockEvent for PanicsAtHandOffs {
     fn handle_handed_off(&self, _: HandedOffEvent<'_>) {
-        panic!("the handler panics");
+        panic_on_purpose();
     }
 }
 
@@ -174,7 +174,7 @@ fn a_handler_that_panics_at_a_hand_off_leaves_the_next_one_its_lock() {
         wait_until("the first one to have its turn", || in_use(&locks) == 1);
         let next = locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(holder(name.as_str()) == Some(id(conn))));
         assert!(next.unwrap(), "the next one holds the lock");
-        assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"the handler panics"));
+        assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"on purpose"));
     });
     assert_free(name.as_str());
 }
@@ -184,7 +184,7 @@ struct Panics;
 
 impl HandleLockEvent for Panics {
     fn handle_waited(&self, _: WaitedEvent<'_>) {
-        panic!("the handler panics");
+        panic_on_purpose();
     }
 }
 
@@ -195,7 +195,7 @@ fn a_handler_that_panics_leaves_no_lock_and_no_turn_behind() {
     for _ in 0..2 {
         let section = || locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
         let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(section)).expect_err("it goes on");
-        assert_eq!(panic.downcast_ref(), Some(&"the handler panics"));
+        assert_eq!(panic.downcast_ref(), Some(&"on purpose"));
         assert_free(name.as_str());
     }
 }
@@ -209,7 +209,7 @@ impl HandleLockEvent for PanicsAtEachThird {
         if self.0.fetch_add(1, SeqCst) % 3 == 2 {
             // So that those before it wait for their proof.
             thread::sleep(TIME_TO_RETURN);
-            panic!("the handler panics");
+            panic_on_purpose();
         }
     }
 }
@@ -222,7 +222,7 @@ fn a_handler_that_panics_costs_the_sections_before_it_nothing() {
         let (quick, last) = behind_a_quick_section(&locks, &name, |_, _| unreachable!("its handler panics"));
         quick.unwrap();
         let last: Box<dyn Any + Send> = last.map(drop::<Outcome<()>>).unwrap_err();
-        assert_eq!(last.downcast_ref(), Some(&"the handler panics"));
+        assert_eq!(last.downcast_ref(), Some(&"on purpose"));
         assert_free(name.as_str());
     }
 }

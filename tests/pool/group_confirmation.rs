@@ -319,14 +319,16 @@ fn no_two_sections_that_end_in_ok_overlap_whatever_is_killed() {
                 }
             });
         }
+        // The threads must also end if this one fails, since the scope joins them.
+        let _done = scopeguard::guard((), |()| done.store(true, SeqCst));
         let (mut killer, start) = (connect(), Instant::now());
         while killed.load(SeqCst) < 50 || (exclusive.load(SeqCst) <= 20 && start.elapsed() < PATIENCE) {
             thread::sleep(Duration::from_micros(fastrand::u64(500..5_000)));
-            if let Some(holder) = holder(name.as_str()) {
-                killed.fetch_add(u64::from(killer.batch_execute(&format!("KILL {holder}")).is_ok()), SeqCst);
-            }
+            wait_until("a holder to kill", || {
+                holder(name.as_str()).is_some_and(|holder| killer.batch_execute(&format!("KILL {holder}")).is_ok())
+            });
+            killed.fetch_add(1, SeqCst);
         }
-        done.store(true, SeqCst);
     });
     drop(told);
     let sections: Vec<_> = all_told.into_iter().collect();

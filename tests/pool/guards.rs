@@ -160,7 +160,7 @@ fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
             begin(&mut *guard).unwrap();
             next = Some(scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()))));
             wait_until_in_line(&locks, &name, 1);
-            panic!("on purpose");
+            panic_on_purpose();
         }));
         assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
         next.unwrap().join().unwrap().unwrap();

@@ -23,6 +23,12 @@ pub fn pool(size: u32) -> Pool<Manager> {
     Pool::builder().max_size(size).connection_timeout(SOON).build(Manager::new(server().url())).expect("a pool")
 }
 
+/// For sections with a short timeout, which would end in `NoConnection` if the ping of their checkout stalled.
+pub fn pool_without_ping(size: u32) -> Pool<Manager> {
+    let builder = Pool::builder().max_size(size).test_on_check_out(false).connection_timeout(SOON);
+    builder.build(Manager::new(server().url())).expect("a pool")
+}
+
 /// Never out of hand-offs.
 pub fn generous(size: u32) -> Locks {
     NamedLockPool::builder(pool(size)).max_hand_offs(1000).max_hand_off_time(SOON * 10).build()

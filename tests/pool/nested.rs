@@ -1,6 +1,10 @@
 //! Sections inside sections.
 
-use std::{sync::Barrier, thread, time::Instant};
+use std::{
+    sync::atomic::{AtomicU32, Ordering::SeqCst},
+    thread,
+    time::Instant,
+};
 
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
@@ -53,10 +57,11 @@ fn a_section_over_another_lock_may_be_inside() {
 #[test]
 fn two_threads_that_would_wait_for_each_other_get_a_deadlock() {
     let (locks, a, b) = (generous(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
-    let both_inside = Barrier::new(2);
+    let inside = AtomicU32::new(0);
     let nested = |outer, inner| {
         locks.with_named_lock(outer, SOON, |_| {
-            both_inside.wait();
+            inside.fetch_add(1, SeqCst);
+            wait_until("both threads to be inside", || inside.load(SeqCst) == 2);
             locks.with_named_lock(inner, SOON, |_| Outcome::Ok(()))
         })
     };

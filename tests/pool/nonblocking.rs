@@ -21,7 +21,9 @@ use diesel_named_lock::{
 use testkit::{
     backend::Db,
     nonblocking::{LONG, id, number, on_either_pool, polling::polled, until},
-    world::{SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state},
+    world::{
+        SOON, assert_free, assert_free_soon, connect, fresh, hold_elsewhere, holder, is_in_state, panic_on_purpose,
+    },
 };
 use tokio::{
     sync::{Mutex, oneshot},
@@ -248,7 +250,7 @@ async fn begins_and_panics<P: ConnectionPool<Db>>(pool: P) {
         async move {
             let work = async |conn: &mut P::Connection| -> QueryResult<()> {
                 conn.batch_execute(&insert).await?;
-                panic!("of the work")
+                panic_on_purpose()
             };
             locks.with_named_lock(&*name, SOON, work).await
         }
@@ -267,7 +269,7 @@ async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("panic"), NamedLockPool::new(pool));
     let panics = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
-        async move { locks.with_named_lock(&*name, SOON, async |_| -> QueryResult<()> { panic!("of the work") }).await }
+        async move { locks.with_named_lock(&*name, SOON, async |_| -> QueryResult<()> { panic_on_purpose() }).await }
     });
     assert!(panics.await.unwrap_err().is_panic());
     assert_free(&name);
@@ -276,7 +278,7 @@ async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
 
 async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
     let (name, (locks, seen)) = (fresh("guard"), watched(pool));
-    let lock = NamedLock::new(&*name).unwrap();
+    let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
     let mut guard = locks.acquire(&lock).await.unwrap();
     let session = guard.connection_id();
     assert!(guard.still_holds().await.unwrap());
@@ -295,10 +297,13 @@ async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
     pass(locks, name).await;
 }
 
+/// A timeout that has to expire, but not before its section has entered the queue, even on a busy machine.
+const EXPIRES: Duration = Duration::from_secs(5);
+
 async fn is_exhausted<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("exhausted"), NamedLockPool::new(pool));
     let taken = locks.pool().get().await.unwrap();
-    let refused = locks.with_named_lock(&*name, Duration::from_millis(50), async |_| Ok::<_, NamedLockError>(())).await;
+    let refused = locks.with_named_lock(&*name, EXPIRES, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::NoConnection { .. })), "{refused:?}");
     drop(taken);
     pass(locks, name).await;
@@ -307,11 +312,10 @@ async fn is_exhausted<P: ConnectionPool<Db>>(pool: P) {
 async fn comes_too_late<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("too_late"), NamedLockPool::builder(pool).max_hand_offs(0).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
-    let timeout = Duration::from_millis(50);
-    let mut late = pin!(locks.with_named_lock(&*name, timeout, async |_| Ok::<_, NamedLockError>(())));
+    let mut late = pin!(locks.with_named_lock(&*name, EXPIRES, async |_| Ok::<_, NamedLockError>(())));
     assert!(polled(1, late.as_mut()).await.is_none(), "it is in line");
     guard.release().await.unwrap();
-    tokio::time::sleep(timeout).await;
+    tokio::time::sleep(EXPIRES).await;
     let late = late.await;
     assert!(matches!(late, Err(NamedLockError::Timeout { .. })), "{late:?}");
     pass(locks.clone(), name.clone()).await;

@@ -85,7 +85,7 @@ fn a_pool_without_a_free_connection_is_reported_as_that() {
 
 #[test]
 fn time_on_the_server_is_reported_with_the_holder() {
-    let (locks, name) = (generous(1), lock_name("on_server"));
+    let (locks, name) = (NamedLockPool::new(pool_without_ping(1)), lock_name("on_server"));
     let elsewhere = hold_elsewhere(name.as_str());
     let spent = spent(waits_in_vain(&locks, &name));
     // The rest; how much the checkout takes depends on the machine.
@@ -97,7 +97,7 @@ fn time_on_the_server_is_reported_with_the_holder() {
 /// Time that was spent in the queue is not there for the server any more.
 #[test]
 fn the_timeout_is_one_for_all() {
-    let (locks, name) = (generous(2), lock_name("one_timeout"));
+    let (locks, name) = (NamedLockPool::new(pool_without_ping(2)), lock_name("one_timeout"));
     // Long enough that a busy machine does not take as long for what comes after the queue.
     const TIMEOUT: Duration = Duration::from_secs(12);
     const IN_QUEUE: Duration = Duration::from_secs(10);

@@ -1,7 +1,6 @@
 //! Whatever way a section ends, the next thread gets a lock that is truly held, on a connection that is clean.
 
 use std::{
-    panic::panic_any,
     sync::{
         atomic::{AtomicU64, Ordering},
         mpsc,
@@ -102,18 +101,16 @@ fn panics_and_then_the_next(what: &str, first: impl FnOnce(&mut Conn) + Send) {
         let panics = scope.spawn(panics);
         has_entered.recv_timeout(SOON).expect("the first one gets in");
         let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
-        assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&ON_PURPOSE));
+        assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"on purpose"));
         let session = next.join().unwrap().unwrap();
         assert!(is_alive(session));
     });
     assert_free(name.as_str());
 }
 
-const ON_PURPOSE: &str = "on purpose";
-
 #[test]
 fn after_a_panic_in_the_work_the_next_one_is_served() {
-    panics_and_then_the_next("panic", |_| panic_any(ON_PURPOSE));
+    panics_and_then_the_next("panic", |_| panic_on_purpose());
 }
 
 #[test]
@@ -124,7 +121,7 @@ fn what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_po
         locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
             conn.batch_execute("BEGIN")?;
             sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn)?;
-            panic_any(ON_PURPOSE)
+            panic_on_purpose()
         })
     };
     assert!(thread::scope(|scope| scope.spawn(section).join()).is_err());
@@ -142,7 +139,7 @@ fn after_a_hook_that_panics_at_the_hand_off_the_next_one_is_served() {
             conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
                 if armed && matches!(event, InstrumentationEvent::FinishQuery { .. }) {
                     armed = persistent;
-                    panic_any(ON_PURPOSE);
+                    panic_on_purpose();
                 }
             });
         });
@@ -164,7 +161,7 @@ fn a_section_in_a_destructor_during_a_panic_hands_its_lock_on_held() {
         };
         let panics = move || {
             let _in_destructor = scopeguard::guard((), |()| section().unwrap());
-            panic!("outside of a section");
+            panic_on_purpose();
         };
         let panics = scope.spawn(panics);
         has_entered.recv_timeout(SOON).expect("the first one gets in");
