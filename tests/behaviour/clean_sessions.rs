@@ -149,7 +149,7 @@ fn what_an_unwinding_that_was_caught_has_left_is_cleaned() {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         get_lock(&mut conn, &name, 0);
         conn.batch_execute("BEGIN").unwrap();
-        panic!("on purpose")
+        panic_on_purpose()
     }));
     assert!(unwound.is_err());
     assert_eq!(warned_at_check_in(conn).len(), 1);
@@ -164,7 +164,7 @@ fn a_connection_that_comes_back_while_its_thread_panics_is_closed() {
         let panicked = scope.spawn(|| {
             let mut conn = pool.get().unwrap();
             get_lock(&mut conn, &name, 0);
-            panic!("on purpose");
+            panic_on_purpose();
         });
         panicked.join().unwrap_err();
         own
@@ -204,7 +204,7 @@ struct PanicsAlways;
 
 impl Instrumentation for PanicsAlways {
     fn on_connection_event(&mut self, _: InstrumentationEvent<'_>) {
-        panic!("the hook's own panic")
+        panic_on_purpose()
     }
 }
 

@@ -218,7 +218,7 @@ fn a_pool_takes_a_connection_back_with_its_locks() {
 define_sql_function! { #[sql_name = "GET_LOCK"] fn cached_get_lock(name: Text, seconds: Integer) -> Nullable<Integer>; }
 
 fn plain_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Option<i32>> {
-    diesel::select(cached_get_lock(name, 10)).get_result(conn)
+    diesel::select(cached_get_lock(name, NEVER.as_secs() as i32)).get_result(conn)
 }
 
 /// Why the statement cache is emptied after a failure: this is what happens otherwise, on every deadlock.

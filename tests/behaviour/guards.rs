@@ -72,7 +72,7 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
         begin(&mut *guard).unwrap();
-        panic!("on purpose");
+        panic_on_purpose();
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"), "the panic is resumed unchanged");
     assert_free(&name);
@@ -264,8 +264,8 @@ fn an_idle_limit_is_the_guards_only() {
     let (mut conn, name) = (connect(), fresh("guard_idle_limit"));
     let timeout = "SELECT @@wait_timeout AS number";
     let before = number(&mut conn, timeout);
-    let mut guard = lock(&name).idle_limit(Duration::from_secs(7)).acquire(conn).unwrap();
-    assert_eq!(number(&mut *guard, timeout), Some(7));
+    let mut guard = lock(&name).idle_limit(NEVER).acquire(conn).unwrap();
+    assert_eq!(number(&mut *guard, timeout), Some(NEVER.as_secs() as i64));
     let mut conn = guard.release().unwrap();
     assert_eq!(number(&mut conn, timeout), before);
 }

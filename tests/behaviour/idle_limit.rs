@@ -59,9 +59,9 @@ fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
         .map(|name| number(conn, &format!("SELECT CAST(@@{name} AS SIGNED) AS number")).unwrap())
 }
 
-fn bounded_pool(url: &str) -> Pool<Manager> {
+fn bounded_pool(bound: Duration, url: &str) -> Pool<Manager> {
     let builder = Pool::builder().max_size(1).connection_timeout(SOON);
-    builder.connection_customizer(Box::new(limit(BOUND))).build(ConnectionManager::new(url)).unwrap()
+    builder.connection_customizer(Box::new(limit(bound))).build(ConnectionManager::new(url)).unwrap()
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_bound_that_a_server_can_not_keep_is_refused() {
     }
     assert_eq!(IdleLimit::new(Duration::from_secs(1)), IdleLimit::new(Duration::from_millis(1999)));
     let lock = NamedLock::new(fresh("bounds")).unwrap();
-    for (bound, seconds) in [(BOUND, 5), (BOUND + Duration::from_millis(999), 5), (year, 28_800)] {
+    for (bound, seconds) in [(SOON, 20), (SOON + Duration::from_millis(999), 20), (year, 28_800)] {
         let inside: Outcome<_> = lock.clone().idle_limit(bound).run(&mut connect(), |conn| Ok(timeouts(conn)));
         assert_eq!(inside.unwrap()[0], seconds, "{bound:?}");
     }
@@ -81,8 +81,8 @@ fn a_bound_that_a_server_can_not_keep_is_refused() {
 #[test]
 fn every_connection_of_a_pool_has_the_bound_if_its_timeouts_are_longer() {
     let default = timeouts(&mut connect());
-    assert!(default.iter().all(|&seconds| seconds > 5), "{default:?}");
-    assert_eq!(timeouts(&mut bounded_pool(server().url()).get().unwrap()), [5; 3]);
+    assert!(default.iter().all(|&seconds| seconds > 20), "{default:?}");
+    assert_eq!(timeouts(&mut bounded_pool(SOON, server().url()).get().unwrap()), [20; 3]);
     let pool = Pool::builder().max_size(1).connection_customizer(Box::new(limit(8 * BOUND)));
     let pool = pool.build(Manager::new(server().url())).unwrap();
     assert_eq!(timeouts(&mut pool.get().unwrap()), default.map(|seconds| seconds.min(40)));
@@ -91,7 +91,7 @@ fn every_connection_of_a_pool_has_the_bound_if_its_timeouts_are_longer() {
 #[test]
 fn a_new_connection_of_a_bounded_pool_costs_four_round_trips_more() {
     let plain = statement_counts(&mut pool_of_one().get().unwrap());
-    let bounded = statement_counts(&mut bounded_pool(server().url()).get().unwrap());
+    let bounded = statement_counts(&mut bounded_pool(SOON, server().url()).get().unwrap());
     assert_eq!((bounded.0 - plain.0, bounded.1 - plain.1), (2, 2));
 }
 
@@ -124,7 +124,7 @@ fn the_next_waiter_gets_it_in_time(name: &str, section: impl FnOnce(&Proxy, &(dy
 fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_connection_for_the_bound() {
     let name = fresh("vanishes_pool");
     the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded_pool(network.url()).get().unwrap().with_named_lock(&name, SOON, |_| {
+        bounded_pool(BOUND, network.url()).get().unwrap().with_named_lock(&name, SOON, |_| {
             vanish();
             Ok(())
         })
@@ -199,8 +199,10 @@ fn a_host_that_vanishes_while_it_waits_is_granted_the_lock_and_keeps_it_for_the_
         wait_until_waiting(id_of_next);
         let start = Instant::now();
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
-        let kept = next.join().unwrap().unwrap() - start;
+        let granted = next.join();
+        // A failure before this would leave the scope waiting for the section in the partition.
         network.close();
+        let kept = granted.unwrap().unwrap() - start;
         assert!(vanished.join().unwrap().is_err());
         assert!(BOUND <= kept && kept < BOUND + MARGIN, "{kept:?}");
     });
@@ -246,7 +248,7 @@ fn the_timeouts_are_restored_on_every_way_out() {
     check(&mut conn, "Err");
     lock.run(&mut conn, |conn| Ok(begin(conn)?)).map_err(|error: NamedLockError| error).unwrap_err();
     check(&mut conn, "a transaction left open");
-    let _ = catch_unwind(AssertUnwindSafe(|| lock.run(&mut conn, |_| -> Outcome<()> { panic!("on purpose") })));
+    let _ = catch_unwind(AssertUnwindSafe(|| lock.run(&mut conn, |_| -> Outcome<()> { panic_on_purpose() })));
     check(&mut conn, "a panic");
     let elsewhere = hold_elsewhere(&name);
     assert!(lock.clone().no_wait().run(&mut conn, |_| Outcome::Ok(())).unwrap_err().is_timeout());
@@ -287,15 +289,16 @@ struct PanicsOnSet;
 
 impl Instrumentation for PanicsOnSet {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if let InstrumentationEvent::FinishQuery { query, .. } = event {
-            assert!(!query.to_string().starts_with("SET SESSION wait_timeout"), "the hook's own panic");
+        if matches!(event, InstrumentationEvent::FinishQuery { query, .. } if query.to_string().starts_with("SET SESSION wait_timeout"))
+        {
+            panic_on_purpose();
         }
     }
 }
 
 /// The server does not end the session while a test waits for it.
 fn loosely_bounded(name: &str) -> NamedLock {
-    bounded_by(2 * SOON, name)
+    bounded_by(NEVER, name)
 }
 
 #[test]
@@ -322,7 +325,7 @@ fn a_session_whose_timeouts_were_shortened_in_vain_is_killed() {
     let section =
         || loosely_bounded(&name).run(&mut conn, |_| -> Outcome<()> { unreachable!("the hook panics before") });
     let unwound = catch_unwind(AssertUnwindSafe(section));
-    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"the hook's own panic"));
+    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     wait_until("the session to be ended", || !is_alive(own));
     drop(conn);
     assert_healthy(&pool, &name);

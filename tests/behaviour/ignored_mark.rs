@@ -44,7 +44,7 @@ fn after_a_swap_whose_holder_could_not_be_killed() {
 #[test]
 fn after_a_panic_in_a_section_of_a_lock_pool() {
     let locks = NamedLockPool::new(ignoring_pool(server().url()));
-    let section = || locks.with_named_lock(fresh("panic"), SOON, |_| -> QueryResult<()> { panic!("on purpose") });
+    let section = || locks.with_named_lock(fresh("panic"), SOON, |_| -> QueryResult<()> { panic_on_purpose() });
     catch_unwind(AssertUnwindSafe(section)).unwrap_err();
     assert_usable(locks.pool());
 }

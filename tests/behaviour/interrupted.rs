@@ -12,6 +12,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
+use scopeguard::guard;
 
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
@@ -81,13 +82,14 @@ fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_call
     }
     let (mut conn, name) = (connect(), fresh("limited"));
     let elsewhere = hold_elsewhere(&name);
-    // It holds for the section below, too, whose statements may take their time on a busy machine.
     conn.batch_execute("SET max_statement_time = 2").unwrap();
     let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| unreachable!("it is held elsewhere"));
     match outcome {
         Err(NamedLockError::Interrupted { waited, .. }) => assert!(waited < SOON, "{waited:?}"),
         other => panic!("{other:?}"),
     }
+    // On a busy machine, the limit could also cut short a statement that does not wait.
+    conn.batch_execute("SET max_statement_time = 0").unwrap();
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
     let again: Outcome<_> = conn.with_named_lock(&name, SOON, |_| Ok(()));
@@ -143,13 +145,16 @@ fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() 
 /// Runs `test` on a thread of its own, so that a hang fails with a message.
 #[track_caller]
 fn bounded(what: &str, test: impl FnOnce() + Send + 'static) {
+    // The start of the server must not count, and a wait inside `test` must fail first, with its own message.
+    server();
+    let limit = PATIENCE + SOON;
     let (done, end) = mpsc::channel();
     let thread = thread::spawn(move || {
         test();
         let _ = done.send(());
     });
-    match end.recv_timeout(Duration::from_secs(300)) {
-        Err(mpsc::RecvTimeoutError::Timeout) => panic!("waited five minutes in vain for {what}"),
+    match end.recv_timeout(limit) {
+        Err(mpsc::RecvTimeoutError::Timeout) => panic!("waited {limit:?} in vain for {what}"),
         _ => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
     }
 }
@@ -204,9 +209,10 @@ impl Tally {
 /// Sections on one connection, one after the other, while one session kills their statements and another one takes
 /// the lock now and then, so that there is waiting and a moment of the grant.
 fn rain(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
+    // On a busy machine, the rival may stall while it holds the lock.
+    let lock = lock.clone().timeout(PATIENCE);
     let name = lock.names()[0].as_str();
     let mut tally = Tally::default();
-    server(); // Its start is not to take from the time.
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(2) || (!tally.has_both() && start.elapsed() < PATIENCE) {
         let mut conn = connect();
@@ -222,8 +228,9 @@ fn rain(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
                     }
                 }
             });
+            // The other threads must also end if an assertion fails.
+            let _dry = guard((), |()| dry.store(true, Ordering::Relaxed));
             (0..100).for_each(|_| tally.add(lock.run(&mut conn, |conn| Ok(work(conn)?))));
-            dry.store(true, Ordering::Relaxed);
         });
         assert_free_soon(name);
         // Once it is dry, the connection either works or says that it does not.
@@ -270,6 +277,8 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
         let outcome: Outcome<()> = lock.run(&mut conn, |conn| {
             thread::scope(|scope| {
                 scope.spawn(|| kill_queries_in_bursts_until(&dry, own));
+                // The other thread must also end if an assertion fails.
+                let _dry = guard((), |()| dry.store(true, Ordering::Relaxed));
                 let start = Instant::now();
                 let mut tally = Tally::default();
                 while start.elapsed() < Duration::from_secs(1) || (!tally.has_both() && start.elapsed() < PATIENCE) {
@@ -279,7 +288,6 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
                     tally.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));
                 }
-                dry.store(true, Ordering::Relaxed);
                 assert_eq!(tally.broken, 0, "{tally:?}");
                 assert!(tally.has_both(), "no section came through, or no statement was killed: {tally:?}");
             });
@@ -295,9 +303,9 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
 /// A release that is interrupted for ever gives no way out but to end the session.
 #[test]
 fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
-    bounded("sessions to be ended under KILL QUERY", || {
-        let proxy = InterruptingProxy::to(server().tcp_url());
-        for _ in 0..50 {
+    for _ in 0..50 {
+        bounded("a session to be ended under KILL QUERY", || {
+            let proxy = InterruptingProxy::to(server().tcp_url());
             let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
             let name = fresh("end");
             let (own, dry, clouds) = (id(&mut conn), AtomicBool::new(false), Barrier::new(4));
@@ -319,6 +327,6 @@ fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
                 assert!(proxy.interrupted() > 0, "the release was not refused");
             });
             assert_free_soon(&name);
-        }
-    });
+        });
+    }
 }

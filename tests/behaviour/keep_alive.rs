@@ -12,6 +12,7 @@ use diesel::{
     sql_query,
 };
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, Section, Watch};
+use scopeguard::guard;
 use test_server::Server;
 
 use testkit::{backend::DbConnection, world::*};
@@ -23,7 +24,8 @@ use testkit::round_trips::{last_statement, round_trips_of};
 type Outcome<T> = Result<T, NamedLockError>;
 
 const OFTEN: Duration = Duration::from_millis(10);
-const ONCE: Duration = Duration::from_secs(3600);
+/// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
+const ONCE: Duration = PATIENCE.saturating_add(SOON);
 
 #[track_caller]
 fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
@@ -183,8 +185,9 @@ struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if let InstrumentationEvent::StartQuery { query, .. } = event {
-            assert!(!query.to_string().starts_with("SELECT 1 LIMIT 1"), "the hook's own panic");
+        if matches!(event, InstrumentationEvent::StartQuery { query, .. } if query.to_string().starts_with("SELECT 1 LIMIT 1"))
+        {
+            panic_on_purpose();
         }
     }
 }
@@ -201,7 +204,7 @@ fn a_panic_of_a_hook_in_a_ping_is_noticed_at_once_and_resumed_after_the_computat
             Ok(())
         });
     }));
-    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"the hook's own panic"));
+    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert!(!seen, "the work does not go on");
     assert_free_soon(&name);
 }
@@ -213,7 +216,7 @@ fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
         let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
-            conn.keep_alive_while(ONCE, |_| -> () { panic!("on purpose") });
+            conn.keep_alive_while(ONCE, |_| -> () { panic_on_purpose() });
             Ok(())
         });
     }));
@@ -234,9 +237,10 @@ fn in_a_network_partition_the_computation_sees_for_how_long() {
             let start = Instant::now();
             wait_until("responses", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
             network.partition();
+            // A failed assertion, too, must end the partition, because the ping in it is awaited.
+            let _closes = guard(&network, Proxy::close);
             wait_until("the silence to be seen", || watch.silent_for() > bound);
             assert!(!watch.is_lost());
-            network.close();
         });
     }));
     assert_free_soon(&name);

@@ -108,7 +108,7 @@ fn a_panic_after_the_session_was_killed_is_resumed() {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
             kill(id(conn));
-            panic!("on purpose")
+            panic_on_purpose()
         });
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));

@@ -157,11 +157,12 @@ fn no_section_waits_for_ever_unless_it_asks_for_it() {
 #[test]
 fn a_wait_for_ever_can_be_interrupted() {
     let name = fresh("for_ever");
-    let _elsewhere = hold_elsewhere(&name);
     let mut conn = connect();
     let own = id(&mut conn);
     let (tell, told) = mpsc::channel();
     thread::scope(|scope| {
+        // A failed assertion drops this, which ends the wait of the thread that the scope joins.
+        let _elsewhere = hold_elsewhere(&name);
         scope.spawn(|| {
             let lock = NamedLock::new(&name).unwrap().wait_forever();
             let outcome: Result<(), NamedLockError> = lock.run(&mut conn, |_| Ok(()));

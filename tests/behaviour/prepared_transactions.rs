@@ -74,7 +74,7 @@ fn ok_commits_and_an_error_or_a_panic_rolls_back_whatever_the_settings() {
         both_ways(|lock, conn, database| {
             conn.batch_execute(&format!("SET {setting}")).unwrap();
             assert_eq!(lock.run_transaction(conn, insert_and_fail), Err(Error::NotFound));
-            let panics = || lock.run_transaction(conn, |conn| insert(conn).inspect(|()| panic!("in the closure")));
+            let panics = || lock.run_transaction(conn, |conn| insert(conn).inspect(|()| panic_on_purpose()));
             assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
             lock.run_transaction(conn, insert).unwrap();
             assert_eq!(rows(&mut database.connect()), 1, "{setting}");

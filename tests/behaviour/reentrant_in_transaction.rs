@@ -62,7 +62,7 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
         lock.run_transaction(conn, |conn| sell(conn, 2).and(Outcome::Err(Error::NotFound.into()))).unwrap_err();
         let left_open = lock.run(conn, |conn| begin(conn).map(|()| sell(conn, 3))?);
         assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{left_open:?}");
-        let panics = || lock.run_transaction(conn, |conn| sell(conn, 4).map(|()| panic!("on purpose")));
+        let panics = || lock.run_transaction(conn, |conn| sell(conn, 4).map(|()| panic_on_purpose()));
         assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
         sell(conn, 5)
     });

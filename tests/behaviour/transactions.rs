@@ -54,7 +54,7 @@ fn the_next_holder_finds_the_commit_done() {
                 Ok::<_, NamedLockError>(())
             })
         });
-        waiting.recv().unwrap();
+        waiting.recv_timeout(PATIENCE).unwrap();
         let seen: Result<_, NamedLockError> = next.with_named_lock(&name, SOON, |conn| Ok(number(conn, &query)));
         assert_eq!(seen.unwrap(), Some(1));
         section.join().unwrap().unwrap();

@@ -26,7 +26,8 @@ use testkit::{
 use testkit::round_trips::last_statement;
 
 const OFTEN: Duration = Duration::from_millis(10);
-const ONCE: Duration = Duration::from_secs(3600);
+/// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
+const ONCE: Duration = PATIENCE.saturating_add(SOON);
 
 fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {
     NamedLock::new(name).unwrap().timeout(SOON).acquire(conn).unwrap()
@@ -109,7 +110,7 @@ fn a_killed_session_is_reported_to_a_waiter_to_a_query_and_to_the_callback() {
 fn a_callback_that_panics_does_no_harm() {
     let name = fresh("watched_callback");
     let watched = watched(&name);
-    watched.on_loss(|| panic!("the callback's own panic"));
+    watched.on_loss(|| panic_on_purpose());
     kill_and_wait(watched.connection_id().get());
     assert!(watched.lost(SOON));
     assert_lost(watched.into_guard());
@@ -152,11 +153,13 @@ fn an_interval_that_can_not_be_kept_gives_the_guard_back() {
         assert!(guard.still_holds().unwrap());
         (longest, message, guard.release().unwrap())
     };
-    let (longest, message, conn) = refused(guard_on(impatient(), &name), Duration::ZERO);
+    let mut conn = connect();
+    conn.batch_execute("SET SESSION wait_timeout = 3600").unwrap();
+    let (longest, message, conn) = refused(guard_on(conn, &name), Duration::ZERO);
     assert_eq!((longest, &*message), (None, "invalid interval 0ns: must be greater than zero"));
-    let (longest, message, _) = refused(guard_on(conn, &name), WAIT_TIMEOUT);
-    let told = "invalid interval 6s: must be greater than zero and less than 6s, the session's `wait_timeout`";
-    assert_eq!((longest, &*message), (Some(WAIT_TIMEOUT), told));
+    let (longest, message, _) = refused(guard_on(conn, &name), NEVER);
+    let told = "invalid interval 3600s: must be greater than zero and less than 3600s, the session's `wait_timeout`";
+    assert_eq!((longest, &*message), (Some(NEVER), told));
     let limited = NamedLock::new(&*name).unwrap().idle_limit(SOON).acquire(connect()).unwrap();
     assert_eq!(refused(limited, ONCE).0, Some(SOON), "the idle limit is the session's `wait_timeout`");
     assert_free(&name);
@@ -189,8 +192,9 @@ fn it_is_pinged_at_once_and_at_every_interval() {
 
 #[test]
 fn the_guard_comes_back_without_waiting_for_the_interval() {
-    let (name, start) = (fresh("watched_back"), Instant::now());
-    let watched = guard_on(connect(), &name).keep_alive(ONCE).unwrap();
+    let guard = guard_on(connect(), &fresh("watched_back"));
+    let start = Instant::now();
+    let watched = guard.keep_alive(ONCE).unwrap();
     watched.into_guard().release().unwrap();
     assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
 }
@@ -208,7 +212,7 @@ fn a_watched_guard_that_is_dropped_by_a_panic_releases() {
     let (pool, name) = (pool_of_one(), fresh("watched_panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let _watched = guard_on(pool.get().unwrap(), &name).keep_alive(ONCE).unwrap();
-        panic!("on purpose");
+        panic_on_purpose();
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert_free(&name);
@@ -321,8 +325,9 @@ struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if let InstrumentationEvent::StartQuery { query, .. } = event {
-            assert!(!query.to_string().contains("IS_USED_LOCK"), "the hook's own panic");
+        if matches!(event, InstrumentationEvent::StartQuery { query, .. } if query.to_string().contains("IS_USED_LOCK"))
+        {
+            panic_on_purpose();
         }
     }
 }
@@ -335,7 +340,7 @@ fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_reques
     let watched = guard.keep_alive(OFTEN).unwrap();
     assert!(watched.lost(SOON));
     let unwound = catch_unwind(AssertUnwindSafe(|| watched.into_guard().names().len()));
-    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"the hook's own panic"));
+    assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     assert_free_soon(&name);
 }
 

@@ -69,7 +69,7 @@ fn lock_is_free_after_a_panic_in_the_work() {
     let (pool, name) = (pool_of_one(), fresh("panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
-        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |_| panic!("on purpose"));
+        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |_| panic_on_purpose());
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"), "the panic is resumed unchanged");
     assert_free(&name);
@@ -82,7 +82,7 @@ fn lock_is_free_after_a_panic_that_is_caught_inside_the_checkout() {
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |_| panic!("on purpose"));
+        let _: Outcome<()> = conn.with_named_lock(&name, SOON, |_| panic_on_purpose());
     }));
     assert!(unwound.is_err());
     assert_free(&name);
@@ -101,7 +101,7 @@ fn a_panic_in_a_transaction_rolls_back_before_the_release() {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let _: Outcome<()> = conn.with_named_lock_transaction(&name, SOON, |conn| {
             sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn)?;
-            panic!("on purpose")
+            panic_on_purpose()
         });
     }));
     assert!(unwound.is_err());
@@ -136,8 +136,9 @@ fn a_panic_in_a_nested_section_frees_both_locks() {
     let (pool, outer, inner) = (pool_of_one(), fresh("outer"), fresh("inner"));
     let mut conn = pool.get().unwrap();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _: Outcome<()> = conn
-            .with_named_lock(&outer, SOON, |conn| conn.with_named_lock(&inner, SOON, |_| -> Outcome<()> { panic!() }));
+        let _: Outcome<()> = conn.with_named_lock(&outer, SOON, |conn| {
+            conn.with_named_lock(&inner, SOON, |_| -> Outcome<()> { panic_on_purpose() })
+        });
     }));
     assert!(unwound.is_err());
     assert_free(&outer);
@@ -199,7 +200,7 @@ fn a_panic_in_a_re_entrant_section_frees_the_lock() {
     let lock = NamedLock::new(&name).unwrap().reentrant();
     let mut conn = pool.get().unwrap();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _: Outcome<()> = lock.run(&mut conn, |conn| lock.run(conn, |_| -> Outcome<()> { panic!() }));
+        let _: Outcome<()> = lock.run(&mut conn, |conn| lock.run(conn, |_| -> Outcome<()> { panic_on_purpose() }));
     }));
     assert!(unwound.is_err());
     assert_free(&name);

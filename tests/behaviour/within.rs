@@ -58,7 +58,7 @@ fn a_transaction_left_open_through_the_enum_is_rolled_back_also_after_a_panic() 
         let work = |db: &mut Multi| {
             begin(db)?;
             db.batch_execute("INSERT INTO sales VALUES (1)")?;
-            if panics { panic!("on purpose") } else { Ok(()) }
+            if panics { panic_on_purpose() } else { Ok(()) }
         };
         match catch_unwind(AssertUnwindSafe(|| lock.run_within(&mut *db, variant, work))) {
             Ok(outcome) => assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}"),

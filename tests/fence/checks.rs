@@ -112,8 +112,10 @@ fn two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting() {
     let both = Barrier::new(2);
     let check_both = |first: &str, second: &str| -> Result<(), FenceError> {
         database.connect().transaction(|conn| {
-            fence::check(conn, first, fencing(1))?;
+            let checked = fence::check(conn, first, fencing(1));
+            // An early return would leave the other thread at the barrier.
             both.wait();
+            checked?;
             fence::check(conn, second, fencing(1))
         })
     };

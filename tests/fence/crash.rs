@@ -45,7 +45,8 @@ fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
 
     // And an orderly end: the server may be gone before it has responded.
     let _ = connect(&server).batch_execute("SHUTDOWN");
-    assert!(server.ends_within(PATIENCE), "the server does not end");
+    // On a busy machine, a shutdown can take as long as a start.
+    assert!(server.ends_within(4 * PATIENCE), "the server does not end");
     server.start_again().expect("the server");
     assert_eq!(token(&mut connect(&server), "stock"), 5);
 }

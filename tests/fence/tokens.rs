@@ -67,7 +67,7 @@ fn a_token_is_spent_whatever_becomes_of_the_work() {
     let left_open: Result<(), FenceError> = conn.with_fenced_lock(&name, SOON, |conn, _| Ok(begin(conn)?));
     assert!(matches!(left_open, Err(FenceError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{left_open:?}");
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        conn.with_fenced_lock(&name, SOON, |_, _| -> Result<(), FenceError> { panic!("on purpose") })
+        conn.with_fenced_lock(&name, SOON, |_, _| -> Result<(), FenceError> { panic_on_purpose() })
     }));
     assert!(panicked.is_err());
     assert_eq!(token(&mut conn, &name), 5);

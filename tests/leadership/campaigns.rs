@@ -71,7 +71,7 @@ fn a_leader_that_is_dropped_hands_over_also_by_a_panic() {
     next_after(&name, elected(&name), |leader| {
         let unwound = catch_unwind(AssertUnwindSafe(|| {
             let _leader = leader;
-            panic!("on purpose");
+            panic_on_purpose();
         }));
         assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
     });
@@ -96,11 +96,12 @@ fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
 #[test]
 fn a_campaign_continues_while_there_is_no_connection() {
     let (name, attempts) = (fresh("no_connection"), Arc::new(AtomicU32::new(0)));
-    let counted = attempts.clone();
+    // The server starts here, because a campaign limits the time for connecting.
+    let (counted, url) = (attempts.clone(), server().url());
     let election = with_connections(&name, move || match counted.fetch_add(1, Ordering::Relaxed) {
         // Nobody listens there.
         0..3 => DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")),
-        _ => DbConnection::establish(server().url()),
+        _ => DbConnection::establish(url),
     });
     election.campaign(SOON).unwrap().resign().unwrap();
     assert_eq!(attempts.load(Ordering::Relaxed), 4);
@@ -137,7 +138,7 @@ fn a_candidate_that_waits_is_never_silent_for_long() {
     let patient = telling(server().url(), &name, move |session| tell.send(session).unwrap()).idle_limit(SHORT_LIMIT);
     thread::scope(|scope| {
         let next = scope.spawn(|| patient.campaign(Duration::MAX).unwrap().connection_id().get());
-        let session = told.recv().unwrap();
+        let session = told.recv_timeout(SOON).unwrap();
         wait_until_waiting(session);
         let first = last_statement(session);
         wait_until("the candidate to ask again", || last_statement(session) > first);
@@ -180,8 +181,10 @@ fn a_campaign_ends_with_its_time() {
 #[test]
 fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
     let (name, wait_timeout) = (fresh("wait_timeout"), Duration::from_secs(9));
+    // The server starts here, because a campaign limits the time for connecting.
+    let url = server().url();
     let election = with_connections(&name, move || {
-        let mut conn = DbConnection::establish(server().url())?;
+        let mut conn = DbConnection::establish(url)?;
         conn.batch_execute(&format!("SET SESSION wait_timeout = {}", wait_timeout.as_secs())).unwrap();
         Ok(conn)
     });
@@ -197,13 +200,14 @@ fn the_work_of_a_leader_is_run_and_its_value_returned() {
     let led = election.lead(SOON, |leader| (leader.is_leader(), holder(&name))).unwrap();
     assert!(led.value.0 && led.value.1.is_some() && led.error.is_none(), "{led:?}");
     assert_free(&name);
+    let election = election.idle_limit(LIMIT_IF_KILLED);
     let led = election.lead(SOON, |leader| {
         kill(leader.connection_id().get());
         leader.stepped_down(SOON)
     });
     let led = led.unwrap();
     assert!(led.value && matches!(led.error, Some(NamedLockError::Lost { .. })), "{led:?}");
-    let unwound = catch_unwind(AssertUnwindSafe(|| drop(election.lead(SOON, |_| -> () { panic!("on purpose") }))));
+    let unwound = catch_unwind(AssertUnwindSafe(|| drop(election.lead(SOON, |_| -> () { panic_on_purpose() }))));
     assert!(unwound.is_err());
     assert_free(&name);
 }

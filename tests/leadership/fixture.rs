@@ -11,7 +11,10 @@ pub type Candidate = LeaderElection<DbConnection>;
 pub type Leader = Leadership<DbConnection>;
 
 /// For a leader that is to lead on. On a busy machine, its pings, which come three times as often, may be seconds late.
-pub const LIMIT: Duration = Duration::from_secs(15);
+pub const LIMIT: Duration = PATIENCE;
+
+/// For a leader whose session is killed, which it must notice within `SOON`.
+pub const LIMIT_IF_KILLED: Duration = Duration::from_secs(15);
 
 /// For a leader that becomes unreachable.
 pub const SHORT_LIMIT: Duration = Duration::from_secs(5);

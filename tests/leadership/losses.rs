@@ -16,7 +16,7 @@ use crate::fixture::*;
 #[test]
 fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
     let name = fresh("killed");
-    let leader = elected(&name);
+    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).unwrap();
     kill(leader.connection_id().get());
     let next = candidate(&name).campaign(SOON).unwrap();
     assert!(leader.stepped_down(SOON) && !leader.is_leader());
@@ -42,7 +42,7 @@ fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
 #[test]
 fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
     let name = fresh("went_on");
-    let leader = elected(&name);
+    let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).unwrap();
     let session = leader.connection_id();
     kill(session.get());
     assert!(leader.stepped_down(SOON));

@@ -11,13 +11,17 @@ use testkit::{
     backend::AsyncDbConnection,
     nonblocking::{connect, id, until},
     round_trips::last_statement,
-    world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill},
+    world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server},
 };
 use tokio::{sync::mpsc, time::timeout};
 
+use crate::fixture::{LIMIT, LIMIT_IF_KILLED};
+
 fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
+    // The server starts here, because a campaign limits the time for connecting.
+    server();
     let connect = || async { ConnectionResult::Ok(connect().await) };
-    LeaderElection::new(name, connect).unwrap()
+    LeaderElection::new(name, connect).unwrap().idle_limit(LIMIT)
 }
 
 #[tokio::test]
@@ -73,7 +77,7 @@ async fn a_candidate_that_waits_is_never_silent_for_long() {
 #[tokio::test]
 async fn a_leader_whose_session_is_killed_steps_down_and_its_resignation_is_an_error() {
     let name = fresh("killed");
-    let leadership = candidate(&name).campaign(SOON).await.unwrap();
+    let leadership = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).await.unwrap();
     kill(leadership.connection_id().get());
     timeout(SOON, leadership.stepped_down()).await.expect("it steps down by itself");
     assert!(!leadership.is_leader());
@@ -88,7 +92,7 @@ async fn a_leader_that_is_asked_to_steps_down_and_holds_the_lock_until_it_resign
     let led = election.lead(SOON, async |leadership| {
         let step_down = leadership.step_down();
         tokio::spawn(async move { step_down.request() });
-        leadership.stepped_down().await;
+        timeout(SOON, leadership.stepped_down()).await.expect("it steps down when asked");
         !leadership.is_leader() && holder(leadership.name().as_str()).is_some()
     });
     let led = led.await.unwrap();
