@@ -289,8 +289,8 @@ struct PanicsOnSet;
 
 impl Instrumentation for PanicsOnSet {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if matches!(event, InstrumentationEvent::FinishQuery { query, .. } if query.to_string().starts_with("SET SESSION wait_timeout"))
-        {
+        let InstrumentationEvent::FinishQuery { query, .. } = event else { return };
+        if query.to_string().starts_with("SET SESSION wait_timeout") {
             panic_on_purpose();
         }
     }

@@ -185,8 +185,8 @@ struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if matches!(event, InstrumentationEvent::StartQuery { query, .. } if query.to_string().starts_with("SELECT 1 LIMIT 1"))
-        {
+        let InstrumentationEvent::StartQuery { query, .. } = event else { return };
+        if query.to_string().starts_with("SELECT 1 LIMIT 1") {
             panic_on_purpose();
         }
     }

@@ -325,8 +325,8 @@ struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
-        if matches!(event, InstrumentationEvent::StartQuery { query, .. } if query.to_string().contains("IS_USED_LOCK"))
-        {
+        let InstrumentationEvent::StartQuery { query, .. } = event else { return };
+        if query.to_string().contains("IS_USED_LOCK") {
             panic_on_purpose();
         }
     }
