@@ -75,9 +75,10 @@ impl Drop for Child {
     }
 }
 
-/// In a child: the arguments that it was started with. It ends with its parent.
+/// In a child: the arguments that it was started with. On Linux, it ends with its parent.
 pub fn arguments() -> Option<Vec<String>> {
     let arguments = env::var(ARGUMENTS).ok()?;
+    #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     Some(arguments.split(SEPARATOR).map(str::to_owned).collect())
 }
