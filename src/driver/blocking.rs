@@ -16,7 +16,7 @@ use diesel::{
 };
 
 use super::{
-    Driver, cache,
+    Driver, cache, hook,
     retry::{Failed, error_number},
     status::{self, AnyConnection},
 };
@@ -69,6 +69,14 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         cache::clear(conn);
     }
 
+    fn prepare_for_section(conn: &mut C) {
+        match hook::has_failed(conn) {
+            Some(true) => cache::clear(conn),
+            Some(false) => {}
+            None => hook::install(conn),
+        }
+    }
+
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()> {
         conn.batch_execute(sql)
     }
@@ -118,7 +126,7 @@ where
     Mariadb: QueryMetadata<S::SqlType>,
 {
     let send = |conn: &mut C| first_row(conn, statement).map_err(|error| explain(conn, error));
-    let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { send(conn) };
+    let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { hook::ignore_failure(conn, send) };
     row.map(|row| statement.read(row))
 }
 

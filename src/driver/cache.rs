@@ -1,7 +1,8 @@
 //! Empties Diesel's statement cache, and keeps the application's setting of it.
 //!
-//! With libmariadb, a cached statement that failed after its columns were sent hangs for ever when it is executed again. Diesel can only drop
-//! it by switching the whole cache off, and does not tell whether the cache was on.
+//! When a cached statement that has failed is executed again, libmariadb may hang for ever, and libmysqlclient may
+//! repeat the old error. Diesel can only drop it by switching the whole cache off, and does not tell whether the cache
+//! was on.
 
 use diesel::{
     connection::CacheSize,
@@ -10,7 +11,7 @@ use diesel::{
 };
 use scopeguard::ScopeGuard;
 
-use super::{kind::wraps_async, status::AnyConnection};
+use super::{hook, kind::wraps_async, status::AnyConnection};
 use crate::statement::backend::NamedLockBackend;
 
 /// `KILL QUERY` may interrupt the probe, too.
@@ -47,6 +48,7 @@ pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
     if was_on == Some(true) {
         conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
     }
+    hook::reset(conn);
 }
 
 fn switch_off<C: AnyConnection>(conn: &mut C) {

@@ -5,6 +5,7 @@ pub(crate) mod blocking;
 pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
+pub(crate) mod hook;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;
 pub(crate) mod kind;
@@ -76,6 +77,9 @@ pub(crate) trait Driver<C> {
     /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read. libmysqlclient would otherwise
     /// return the same error for ever.
     fn clear_cache(_conn: &mut C) {}
+
+    /// Clears the cache if a statement has failed since the last section, and watches for failures from now on.
+    fn prepare_for_section(_conn: &mut C) {}
 
     /// Executes text, for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;

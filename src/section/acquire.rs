@@ -80,6 +80,7 @@ impl Hold {
             Err(NamedLockError::OpenTransaction { depth, .. }) if request.reentrant => self.outer_depth = depth,
             checked => checked?,
         }
+        D::prepare_for_section(conn);
         let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
             // Each further query would only wait for its time limit.

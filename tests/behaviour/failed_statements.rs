@@ -1,51 +1,188 @@
-//! After a closure has returned the error of a cached statement, the next section can execute that statement.
+//! After a cached statement has failed, the next section can execute it. Only a failed statement costs round trips.
 
-use std::thread;
+use std::{
+    cell::Cell,
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread,
+    time::Duration,
+};
 
 use diesel::{
-    connection::{CacheSize, SimpleConnection},
+    connection::{CacheSize, InstrumentationEvent, LoadConnection, SimpleConnection, set_default_instrumentation},
     prelude::*,
+    query_builder::{AstPass, Query as TypedQuery, QueryFragment, QueryId},
     r2d2::{Pool, PooledConnection},
-    result::{DatabaseErrorKind::SerializationFailure, Error::DatabaseError},
+    result::{
+        DatabaseErrorKind::{SerializationFailure, UniqueViolation},
+        Error::{DatabaseError, NotFound},
+    },
+    sql_types::Integer,
 };
-use diesel_named_lock::{LockName, NamedLock, NamedLockExt, permits::Permits, pool::NamedLockPool};
+use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt, permits::Permits, pool::NamedLockPool};
 use testkit::{
-    backend::DbConnection,
+    backend::{Db, DbConnection},
     database::{Database, database},
     failing::*,
-    round_trips::round_trips_of,
+    round_trips::{round_trips_of, statement_counts},
     world::*,
 };
 
-type Query = fn(&mut PooledConnection<Manager>) -> QueryResult<f64>;
+type Pooled = PooledConnection<Manager>;
+type Query = fn(&mut Pooled) -> QueryResult<f64>;
 type Form = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
+
+/// The forms that see the closure's `Err`.
+const FALLIBLE_FORMS: [Form; 11] = [
+    |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
+    |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
+    |lock, pool, query| lock.run_transaction(&mut pool.get().unwrap(), query),
+    |lock, pool, query| lock.clone().prepared_transaction().run_transaction(&mut pool.get().unwrap(), query),
+    |lock, pool, query| lock.run_within(&mut [pool.get().unwrap()], |all| &mut all[0], |all| query(&mut all[0])),
+    |lock, pool, query| lock.acquire(pool.get().unwrap()).unwrap().transaction(query),
+    |lock, pool, query| Permits::new(&lock.names()[0], 2)?.permit().run(&mut pool.get().unwrap(), query),
+    |lock, pool, query| NamedLockPool::new(pool.clone()).run(lock, query),
+    |lock, pool, query| NamedLockPool::new(pool.clone()).try_run(lock, query).map(Option::unwrap),
+    |lock, pool, query| NamedLockPool::new(pool.clone()).run_transaction(lock, query),
+    |lock, pool, query| NamedLockPool::new(pool.clone()).acquire(lock)?.transaction(query),
+];
+
+const OTHER_FORMS: [Form; 4] = [
+    |lock, pool, query| lock.section(&mut pool.get().unwrap(), query)?.value,
+    |lock, pool, query| query(&mut lock.acquire(pool.get().unwrap()).unwrap()),
+    |lock, pool, query| NamedLockPool::new(pool.clone()).section(lock, query)?.value,
+    |lock, pool, query| query(&mut *NamedLockPool::new(pool.clone()).acquire(lock)?),
+];
 
 fn lock() -> NamedLock {
     NamedLock::new(fresh("failed")).unwrap().timeout(PATIENCE)
 }
 
-#[test]
-fn every_form_that_sees_the_error_clears_the_statement_cache() {
-    let forms: [Form; 9] = [
-        |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
-        |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
-        |lock, pool, query| lock.run_transaction(&mut pool.get().unwrap(), query),
-        |lock, pool, query| lock.clone().prepared_transaction().run_transaction(&mut pool.get().unwrap(), query),
-        |lock, pool, query| lock.run_within(&mut [pool.get().unwrap()], |all| &mut all[0], |all| query(&mut all[0])),
-        |lock, pool, query| Permits::new(&lock.names()[0], 2)?.permit().run(&mut pool.get().unwrap(), query),
-        |lock, pool, query| NamedLockPool::new(pool.clone()).run(lock, query),
-        |lock, pool, query| NamedLockPool::new(pool.clone()).try_run(lock, query).map(Option::unwrap),
-        |lock, pool, query| NamedLockPool::new(pool.clone()).run_transaction(lock, query),
-    ];
+fn handle_failure(conn: &mut Pooled) -> QueryResult<f64> {
+    assert!(failing_query(conn).is_err());
+    Ok(0.0)
+}
+
+fn sold_out(conn: &mut Pooled) -> QueryResult<f64> {
+    same_query(conn).and(Err(NotFound))
+}
+
+/// In each form, runs a section with `fail` and checks its result. The session can then execute that statement again.
+fn assert_cache_is_cleared(forms: &'static [Form], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
     assert_no_hang(move || {
         let (lock, pool) = (lock(), pool_of_one());
         let session = id(&mut pool.get().unwrap());
         for form in forms {
-            assert!(matches!(form(&lock, &pool, failing_query), Err(DatabaseError(..))));
+            assert!(is_expected(form(&lock, &pool, fail)));
+            assert_eq!(same_query(&mut pool.get().unwrap()), Ok(1.0));
             assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
         }
         assert_eq!(id(&mut pool.get().unwrap()), session);
     });
+}
+
+#[test]
+fn every_form_that_sees_the_error_clears_the_statement_cache() {
+    assert_cache_is_cleared(&FALLIBLE_FORMS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
+}
+
+#[test]
+fn section_and_guards_clear_the_statement_cache() {
+    assert_cache_is_cleared(&OTHER_FORMS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
+}
+
+#[test]
+fn a_failure_that_the_closure_handles_clears_the_statement_cache() {
+    assert_cache_is_cleared(&FALLIBLE_FORMS, handle_failure, |result| result.is_ok());
+}
+
+#[test]
+fn the_next_section_clears_the_cache_after_a_failure_and_a_caught_panic() {
+    assert_no_hang(|| {
+        let (mut conn, lock) = (connect(), lock());
+        let panics =
+            || lock.run(&mut conn, |conn| failing_query(conn).map_err(|_| -> NamedLockError { panic_on_purpose() }));
+        assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
+        assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+    });
+}
+
+#[test]
+fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
+    assert_no_hang(|| {
+        let (lock, pool) = (lock(), pool_of_one());
+        assert_eq!(lock.run(&mut pool.get().unwrap(), same_query), Ok(1.0));
+        for form in FALLIBLE_FORMS.iter().chain(&OTHER_FORMS) {
+            assert!(failing_query(&mut pool.get().unwrap()).is_err());
+            assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
+        }
+    });
+}
+
+/// On MySQL, the timeout is a failed statement of the crate, which must not hide the closure's.
+#[test]
+fn a_timeout_of_an_inner_section_leaves_no_failed_statement_in_the_cache() {
+    assert_no_hang(|| {
+        let (mut conn, busy) = (connect(), fresh("busy"));
+        let _elsewhere = hold_elsewhere(&busy);
+        let section = lock().section(&mut conn, |conn| {
+            assert!(failing_query(conn).is_err());
+            conn.with_named_lock(&busy, Duration::from_millis(200), |_| Ok::<_, NamedLockError>(()))
+        });
+        assert!(matches!(section.unwrap().value, Err(NamedLockError::Timeout { .. })));
+        assert_eq!(same_query(&mut conn), Ok(1.0));
+    });
+}
+
+diesel::table! { orders { id -> Integer } }
+
+/// Inserts the ids 1, 1, 2 and 3, each in a section that handles a duplicate key.
+fn assert_only_the_duplicate_is_refused(insert: fn(&mut DbConnection, i32) -> QueryResult<usize>) {
+    assert_no_hang(move || {
+        let (database, lock) = (database(), lock());
+        let mut conn = database.connect();
+        conn.batch_execute("CREATE TABLE orders (id INT PRIMARY KEY)").unwrap();
+        let inserted = [1, 1, 2, 3].map(|id| {
+            lock.run(&mut conn, |conn| match insert(conn, id) {
+                Err(DatabaseError(UniqueViolation, _)) => Ok(0),
+                inserted => inserted,
+            })
+        });
+        assert_eq!(inserted, [Ok(1), Ok(0), Ok(1), Ok(1)]);
+        assert_eq!(orders::table.select(orders::id).order(orders::id).load(&mut conn), Ok(vec![1, 2, 3]));
+    });
+}
+
+/// libmysqlclient would repeat the error for each later id. `tests/run --bundled` uses that library.
+#[test]
+fn a_handled_duplicate_key_does_not_fail_later_inserts() {
+    assert_only_the_duplicate_is_refused(|conn, id| {
+        diesel::insert_into(orders::table).values(orders::id.eq(id)).execute(conn)
+    });
+}
+
+/// Diesel has `RETURNING` only for its backend `Mariadb`.
+#[derive(QueryId)]
+struct InsertReturning(i32);
+
+impl TypedQuery for InsertReturning {
+    type SqlType = Integer;
+}
+
+impl QueryFragment<Db> for InsertReturning {
+    fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, Db>) -> QueryResult<()> {
+        out.push_sql("INSERT INTO orders VALUES (");
+        out.push_bind_param::<Integer, _>(&self.0)?;
+        out.push_sql(") RETURNING id");
+        Ok(())
+    }
+}
+
+#[test]
+fn a_handled_duplicate_key_does_not_hang_later_inserts_that_return_rows() {
+    if is_mysql() {
+        return skip("MariaDB, for INSERT … RETURNING");
+    }
+    assert_only_the_duplicate_is_refused(|conn, id| conn.load(InsertReturning(id)).map(Iterator::count));
 }
 
 #[test]
@@ -60,40 +197,123 @@ fn a_failed_transaction_of_a_guard_can_be_retried() {
     });
 }
 
+/// Runs each query in a section that hands the lock to the next one. Returns the results, and the statements that the
+/// session has prepared.
+fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64>>, i64) {
+    let builder = NamedLockPool::builder(pool_of_one()).max_hand_off_time(NEVER);
+    let (locks, lock) = (if is_grouped { builder.group_confirmation() } else { builder }.build(), lock());
+    let results = thread::scope(|scope| {
+        let (locks, lock) = (&locks, &lock);
+        let queue = |(index, &query): (usize, &Query)| {
+            let section = scope.spawn(move || locks.run(lock, query));
+            wait_until("the thread to queue", || locks.total_waiting() == index + 1);
+            section
+        };
+        let sections = locks.run(lock, |_| QueryResult::Ok(Vec::from_iter(queries.iter().enumerate().map(queue))));
+        sections.unwrap().into_iter().map(|section| section.join().unwrap()).collect()
+    });
+    (results, statement_counts(&mut locks.pool().get().unwrap()).1)
+}
+
 #[test]
 fn the_cache_is_cleared_before_a_hand_off() {
     assert_no_hang(|| {
-        let builder = || NamedLockPool::builder(pool_of_one()).max_hand_off_time(PATIENCE);
-        for locks in [builder().build(), builder().group_confirmation().build()] {
-            let lock = lock();
-            thread::scope(|scope| {
-                let failed = locks.run(&lock, |conn| {
-                    scope.spawn(|| assert_eq!(locks.run(&lock, same_query), Ok(1.0)));
-                    wait_until("the next thread to queue", || locks.total_waiting() == 1);
-                    failing_query(conn)
-                });
-                assert!(failed.is_err());
-            });
+        for is_grouped in [false, true] {
+            let (results, _) = hand_off_between(is_grouped, &[failing_query, same_query, handle_failure, same_query]);
+            assert!(matches!(results[..], [Err(DatabaseError(..)), Ok(1.0), Ok(0.0), Ok(1.0)]), "{results:?}");
         }
     });
 }
 
-/// `round_trips_of` counts executions and prepares. Each is a round trip.
 #[test]
-fn an_error_costs_three_round_trips_and_the_cached_statements() {
+fn an_error_without_a_failed_statement_keeps_the_cache_at_a_hand_off() {
+    let (results, prepared) = hand_off_between(false, &[sold_out, same_query]);
+    assert_eq!(results, [Err(NotFound), Ok(1.0)]);
+    assert_eq!(prepared, hand_off_between(false, &[same_query, same_query]).1);
+}
+
+/// Returns the executions and prepares that `work` adds on a pool of one. Each is a round trip.
+fn round_trips_on(pool: &Pool<Manager>, work: impl FnOnce()) -> (i64, i64) {
+    let counts = || statement_counts(&mut pool.get().unwrap());
+    let before = counts();
+    work();
+    let after = counts();
+    (after.0 - before.0, after.1 - before.1)
+}
+
+#[test]
+fn an_error_without_a_failed_statement_costs_no_round_trip() {
+    // What is left of a finite timeout may need another statement.
+    let (lock, pool) = (lock().wait_forever(), pool_of_one());
+    for (index, form) in FALLIBLE_FORMS.iter().chain(&OTHER_FORMS).enumerate() {
+        let succeed = || assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
+        let fail = || assert_eq!(form(&lock, &pool, sold_out), Err(NotFound));
+        succeed();
+        let (executed, prepared) = round_trips_on(&pool, succeed);
+        // A prepared transaction ends with Diesel's `ROLLBACK`, which takes three round trips, and its `COMMIT` one.
+        let rollback = if index == 3 { 2 } else { 0 };
+        assert_eq!(round_trips_on(&pool, fail), (executed + rollback, prepared), "form {index}");
+        assert_eq!(round_trips_on(&pool, succeed), (executed, prepared), "form {index}");
+    }
+}
+
+#[test]
+fn a_failed_statement_costs_three_round_trips_and_the_cached_statements() {
     let (mut conn, lock) = (connect(), lock());
-    let succeed = |conn: &mut DbConnection| lock.run(conn, |_| QueryResult::Ok(())).unwrap();
-    let fail = |conn: &mut DbConnection| assert!(lock.run(conn, |_| Err::<(), _>(diesel::NotFound)).is_err());
+    let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, same_query), Ok(1.0));
+    let fail = |conn: &mut DbConnection| assert!(lock.run(conn, failing_query).is_err());
     let uncached = round_trips_of(&mut conn, succeed);
-    assert_eq!(round_trips_of(&mut conn, |conn| drop(lock.section(conn, |_| Err::<(), ()>(())))), (2, 0));
-    assert_eq!(round_trips_of(&mut conn, fail), (4, 1));
+    assert_eq!(round_trips_of(&mut conn, fail), (3 + 2, 1));
     assert_eq!(round_trips_of(&mut conn, succeed), uncached);
-    assert_eq!(round_trips_of(&mut conn, succeed), (2, 0));
+    assert_eq!(round_trips_of(&mut conn, succeed), (3, 0));
 
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     fail(&mut conn);
     succeed(&mut conn);
     assert_eq!(round_trips_of(&mut conn, succeed), uncached, "a cache that is off stays off");
+}
+
+#[test]
+fn a_refusal_sends_nothing_after_a_failed_statement() {
+    let (mut conn, lock) = (connect(), lock());
+    assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+    begin(&mut conn).unwrap();
+    assert!(failing_query(&mut conn).is_err());
+    let refuse = |conn: &mut DbConnection| {
+        assert!(matches!(lock.section(conn, |_| ()), Err(NamedLockError::OpenTransaction { .. })));
+    };
+    assert_eq!(round_trips_of(&mut conn, refuse), (0, 0));
+}
+
+thread_local! {
+    static WANTS_DEFAULT_HOOK: Cell<bool> = const { Cell::new(false) };
+    static SEEN_FAILURES: Cell<usize> = const { Cell::new(0) };
+}
+
+fn own_hook(event: InstrumentationEvent<'_>) {
+    if let InstrumentationEvent::FinishQuery { error: Some(_), .. } = event {
+        SEEN_FAILURES.set(SEEN_FAILURES.get() + 1);
+    }
+}
+
+#[test]
+fn a_hook_of_the_application_stays_and_every_error_then_clears_the_cache() {
+    // The default is global, but the connections of other tests must not get a hook.
+    set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(own_hook) as _)).unwrap();
+    assert_no_hang(|| {
+        let (lock, mut before, mut after) = (lock(), connect(), connect());
+        before.set_instrumentation(own_hook);
+        assert_eq!(lock.run(&mut after, same_query), Ok(1.0));
+        after.set_instrumentation(own_hook);
+        WANTS_DEFAULT_HOOK.set(true);
+        for mut conn in [before, after, connect()] {
+            assert!(lock.run(&mut conn, failing_query).is_err());
+            assert_eq!(SEEN_FAILURES.take(), 1);
+            assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
+            let fail = |conn: &mut DbConnection| assert_eq!(lock.run(conn, |_| Err::<(), _>(NotFound)), Err(NotFound));
+            assert_eq!(round_trips_of(&mut conn, fail), (2 + 2, 1));
+        }
+    });
 }
 
 diesel::table! { members { id -> Integer, email -> Text, visits -> Integer } }

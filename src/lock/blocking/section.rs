@@ -17,7 +17,7 @@ use crate::{
     driver::{
         access::Access,
         blocking::{Blocking, ready},
-        cache,
+        cache, hook,
         status::{self, AnyConnection},
     },
     error::NamedLockError,
@@ -40,8 +40,8 @@ pub(crate) struct HeldLock<P: BlockingAccess> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
-    /// The closure has returned an error, so one of its cached statements may have failed.
-    has_failed: bool,
+    /// Whether the closure has returned `Err`.
+    returned_error: bool,
 }
 
 /// The access to a blocking connection.
@@ -72,12 +72,12 @@ pub(crate) fn begin<P: BlockingAccess>(
     }
     let waited = request.deadline.elapsed();
     log_line::acquired(hold, waited);
-    Ok(HeldLock { guarded, waited, granted: Instant::now(), has_failed: false })
+    Ok(HeldLock { guarded, waited, granted: Instant::now(), returned_error: false })
 }
 
 /// Continues with locks that are already held.
 pub(crate) fn resume<P: BlockingAccess>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
-    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now(), has_failed: false }
+    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now(), returned_error: false }
 }
 
 fn guard<P: BlockingAccess>(conn: P, hold: Hold) -> Guarded<P> {
@@ -102,7 +102,7 @@ impl<P: BlockingAccess> HeldLock<P> {
         self.finish(result).1
     }
 
-    /// Runs the transaction of a guard. After an error it clears the cache at once, because the guard's owner may retry.
+    /// Runs the transaction of a guard. After a failed statement it clears the cache at once, because the guard's owner may retry.
     pub(crate) fn transaction<T, E: From<Error>>(
         &mut self,
         work: impl FnOnce(&mut P::Target) -> Result<T, E>,
@@ -113,14 +113,15 @@ impl<P: BlockingAccess> HeldLock<P> {
         result
     }
 
-    /// After an `Err`, the statement cache is cleared at the end of the section. No query tells whether a statement has failed, and a failed one
-    /// would hang the next section on this connection, with its lock.
+    /// On a connection with a hook of the application, an `Err` is the only sign that a statement may have failed.
     pub(crate) fn note_result<T, E>(&mut self, result: &Result<T, E>) {
-        self.has_failed = result.is_err();
+        self.returned_error = result.is_err();
     }
 
+    /// A failed statement that stayed in the cache could hang the next section on this connection, with its lock.
     pub(crate) fn clear_cache_if_failed(&mut self) {
-        if mem::take(&mut self.has_failed) && !self.hold().was_killed() {
+        let returned_error = mem::take(&mut self.returned_error);
+        if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.hold().was_killed() {
             clean_up(self.conn(), cache::clear);
         }
     }

@@ -79,7 +79,12 @@ where
     ) -> Section<T> {
         self.expect_end();
         let hand_offs = &options.hand_offs;
-        let (section, handed_off) = if !self.can_hand_off(hand_offs) {
+        let can_hand_off = self.can_hand_off(hand_offs);
+        if can_hand_off {
+            // This comes first, so that the confirmation also shows that the session has survived it.
+            self.held_lock.clear_cache_if_failed();
+        }
+        let (section, handed_off) = if !can_hand_off {
             (self.release(value), None)
         } else if let Some(member) = self.join_group(is_trusted) {
             let (mut section, handed_off) = self.hand_off(value);
@@ -116,8 +121,6 @@ where
 
     /// Whether the server says that the lock is held. The first response starts a group, and each later response proves the group so far.
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
-        // This comes first, so that the confirmation also shows that the session has survived it.
-        self.held_lock.clear_cache_if_failed();
         match &self.confirmations {
             None if is_grouped => {
                 let session = self.held_lock.session();

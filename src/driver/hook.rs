@@ -1,0 +1,48 @@
+//! An `Instrumentation` that records whether a statement has failed, which no query can tell afterwards.
+//!
+//! A connection has one hook, and hooks can't be chained. So a connection with a hook of the application gets none.
+
+use std::any::Any;
+
+use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
+
+use super::{kind::wraps_async, status::AnyConnection};
+
+struct Hook {
+    has_failed: bool,
+}
+
+impl Instrumentation for Hook {
+    fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
+        self.has_failed |= matches!(event, InstrumentationEvent::FinishQuery { error: Some(_), .. });
+    }
+}
+
+/// Installs the hook if the connection has none. The cache of the async driver is never cleared, so it needs none.
+pub(super) fn install<C: AnyConnection>(conn: &mut C) {
+    let type_of = |hook: &dyn Instrumentation| (hook as &dyn Any).type_id();
+    if type_of(conn.instrumentation()) == type_of(&*DynInstrumentation::none()) && !wraps_async::<C>() {
+        conn.set_instrumentation(Hook { has_failed: false });
+    }
+}
+
+/// Returns whether a statement has failed since the cache was last cleared, or `None` without the hook.
+pub(crate) fn has_failed<C: AnyConnection>(conn: &mut C) -> Option<bool> {
+    conn.instrumentation().downcast_ref::<Hook>().map(|hook| hook.has_failed)
+}
+
+pub(super) fn reset<C: AnyConnection>(conn: &mut C) {
+    if let Some(hook) = conn.instrumentation().downcast_mut::<Hook>() {
+        hook.has_failed = false;
+    }
+}
+
+/// Sends a query that is not cached, so that its failure is no reason to clear the cache.
+pub(super) fn ignore_failure<C: AnyConnection, T>(conn: &mut C, send: impl FnOnce(&mut C) -> T) -> T {
+    let had_failed = has_failed(conn);
+    let result = send(conn);
+    if had_failed == Some(false) {
+        reset(conn);
+    }
+    result
+}
