@@ -139,6 +139,9 @@ impl SingletonJob {
     /// once a ping has failed, or none got a response within the [idle limit](Self::idle_limit). Another host may then be running the job.
     /// Nothing stops `work`, so check the watch between steps. [The guide](crate::docs::jobs) opens with an example.
     ///
+    /// **Let `work` open a new connection.** On a pooled one, a query that failed in one run
+    /// [may hang in the next](crate::docs::transactions#after-a-failed-statement), while the pings keep the lock.
+    ///
     /// In a network partition, the call returns only when the last ping does.
     ///
     /// # Errors

@@ -133,6 +133,28 @@ fn a_timeout_of_an_inner_section_leaves_no_failed_statement_in_the_cache() {
     });
 }
 
+fn retry(conn: &mut DbConnection) -> QueryResult<f64> {
+    failing_query(conn).or_else(|_| same_query(conn))
+}
+
+#[test]
+fn an_idle_limit_ends_the_hang_of_a_retry_inside_the_closure() {
+    assert_no_hang(|| {
+        let lock = lock().idle_limit(Duration::from_secs(1));
+        assert!(lock.run(&mut connect(), retry).is_err());
+        assert_free_soon(lock.names()[0].as_str());
+    });
+}
+
+#[test]
+fn without_a_statement_cache_a_closure_can_retry() {
+    assert_no_hang(|| {
+        let mut conn = connect();
+        conn.set_prepared_statement_cache_size(CacheSize::Disabled);
+        assert_eq!(lock().run(&mut conn, retry), Ok(1.0));
+    });
+}
+
 diesel::table! { orders { id -> Integer } }
 
 /// Inserts the ids 1, 1, 2 and 3, each in a section that handles a duplicate key.

@@ -13,11 +13,12 @@ use diesel_named_lock::{
 use testkit::{
     clusters::{connect_to, side_by_side, start},
     database::database,
+    failing::*,
     proxy::Proxy,
     world::*,
 };
 
-use crate::copied::{front_page, nightly, timer::invoices_at_midnight};
+use crate::copied::{front_page, nightly, service, timer::invoices_at_midnight};
 
 #[test]
 fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
@@ -38,6 +39,19 @@ fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
             let outcome = invoices_at_midnight().unwrap().run(&mut conn, |_| QueryResult::Ok(()));
             assert_eq!(outcome, Ok(JobOutcome::Ran(())), "night {night}");
         }
+    });
+}
+
+#[test]
+fn the_service_retries_its_job_after_a_failed_query() {
+    assert_no_hang(|| {
+        let database = database();
+        database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+        let pool = Pool::new(Manager::new(&database.url)).unwrap();
+        let failed = service::tick(&pool, &database.url, |conn| failing_query(conn).map(|_| 0));
+        assert!(failed.unwrap_err().to_string().contains("out of range"));
+        let retried = service::tick(&pool, &database.url, |conn| same_query(conn).map(|_| 1));
+        assert_eq!(retried.unwrap(), JobOutcome::Ran(1));
     });
 }
 

@@ -34,6 +34,7 @@ pub fn measure() -> Vec<Figure> {
         figures.push(Figure::new("Round trips, blocking", &server, title, &[value], ""));
     };
     count("a section", &section);
+    count("a section that returns `Err`", &|conn| not_found(conn));
     for (title, run) in transaction::WAYS {
         count(title, &|conn| run(conn, |_| Ok(())).expect("a transaction"));
     }
@@ -67,6 +68,13 @@ fn create_tables(conn: &mut MysqlConnection) {
 
 fn section(conn: &mut MysqlConnection) {
     conn.with_named_lock(NAME, TIMEOUT, |_| Ok::<_, NamedLockError>(())).expect("a section");
+}
+
+fn not_found(conn: &mut MysqlConnection) {
+    assert_eq!(
+        conn.with_named_lock(NAME, TIMEOUT, |_| QueryResult::<()>::Err(diesel::NotFound)),
+        Err(diesel::NotFound)
+    );
 }
 
 fn fenced(conn: &mut MysqlConnection) -> FencingToken {

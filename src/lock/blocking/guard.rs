@@ -124,7 +124,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and an error
+    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and a failed statement
     /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement).
     ///
     /// # Errors

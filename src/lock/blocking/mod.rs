@@ -21,8 +21,9 @@ impl NamedLock {
     /// transaction open (which is rolled back first). If the server can't confirm the release, the session is killed and the connection
     /// marked broken, so that a pool closes it. That frees the lock within milliseconds, but perhaps after this method has returned.
     ///
-    /// If `work` returns `Err`, Diesel's statement cache is [cleared](crate::docs::transactions#after-a-failed-statement), because a
-    /// statement that has failed could hang when it is executed again.
+    /// If a statement has failed, Diesel's statement cache is
+    /// [cleared](crate::docs::transactions#after-a-failed-statement), because that statement could hang when it is
+    /// executed again.
     ///
     /// # What it does not promise
     ///
@@ -202,9 +203,6 @@ impl NamedLock {
     }
 
     /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like [`run`](Self::run).
-    ///
-    /// It can't see an error of the closure, so [clear the statement cache](crate::docs::transactions#after-a-failed-statement) yourself after
-    /// a failed statement.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

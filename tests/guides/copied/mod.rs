@@ -8,6 +8,22 @@ pub mod name_from_read;
 pub mod nightly;
 pub mod payment;
 pub mod retry;
+pub mod service {
+    use std::time::Duration;
+
+    use diesel::{
+        prelude::*,
+        r2d2::{ConnectionManager, Pool},
+    };
+    use diesel_named_lock::job::{JobOutcome, SingletonJob};
+
+    type Error = Box<dyn std::error::Error + Send + Sync>;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    // The rest of that recipe is a `main` that never returns.
+    include!("service.rs");
+}
 pub mod statement_cache;
 pub mod test_transaction;
 pub mod timer;
@@ -24,6 +40,7 @@ fn the_recipes_are_those_of_the_guides() {
         ("nightly", "docs/jobs.md"),
         ("payment", "docs/async.md"),
         ("retry", "docs/timeouts.md"),
+        ("service", "docs/migrations.md"),
         ("statement_cache", "docs/transactions.md"),
         ("test_transaction", "docs/testing.md"),
         ("timer", "docs/jobs.md"),

@@ -1,9 +1,14 @@
 //! `diesel-tracing`: its connection is one like any other.
 
-use diesel::{Connection, r2d2::ConnectionManager, r2d2::Pool};
+use std::sync::mpsc;
+
+use diesel::{Connection, connection::InstrumentationEvent, r2d2::ConnectionManager, r2d2::Pool};
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 use diesel_tracing::mysql::InstrumentedMysqlConnection;
-use testkit::world::{SOON, assert_free, fresh, holder, id, server};
+use testkit::{
+    failing::*,
+    world::{SOON, assert_free, fresh, holder, id, server},
+};
 
 #[test]
 fn diesel_tracing_has_sections_with_several_locks() {
@@ -26,4 +31,24 @@ fn diesel_tracing_has_pools_of_locks() {
     let held = locks.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>(holder(&name) == Some(id(conn))));
     assert!(held.unwrap());
     assert_free(&name);
+}
+
+#[test]
+fn diesel_tracing_gets_the_hook_for_failed_statements_unless_it_has_one() {
+    assert_no_hang(|| {
+        let lock = NamedLock::new(fresh("hook")).unwrap();
+        let [mut plain, mut hooked] = [(); 2].map(|()| InstrumentedMysqlConnection::establish(server().url()).unwrap());
+        assert!(lock.section(&mut plain, failing_query).unwrap().value.is_err());
+        assert_eq!(lock.run(&mut plain, same_query), Ok(1.0));
+
+        let (failure, failures) = mpsc::channel();
+        hooked.set_instrumentation(move |event: InstrumentationEvent<'_>| {
+            if let InstrumentationEvent::FinishQuery { error: Some(_), .. } = event {
+                failure.send(()).unwrap();
+            }
+        });
+        assert!(lock.run(&mut hooked, failing_query).is_err());
+        assert_eq!(lock.run(&mut hooked, same_query), Ok(1.0));
+        assert_eq!(failures.try_iter().count(), 1);
+    });
 }
