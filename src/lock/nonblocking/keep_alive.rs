@@ -201,7 +201,7 @@ pub(crate) async fn keep_alive_while<C, T>(
     conn: &mut C,
     interval: Duration,
     watch: &Watch,
-    compute: impl Future<Output = T>,
+    compute: impl Future<Output = T> + Send,
 ) -> T
 where
     C: AnyConnection,

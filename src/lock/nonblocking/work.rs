@@ -4,6 +4,7 @@ use std::{
     any::Any,
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
     task::Poll,
 };
 
@@ -26,9 +27,12 @@ where
 
 /// Runs a future to its end or to its panic, so that something can be awaited after both.
 ///
-/// The future is boxed, because each level of nested sections would otherwise make the outermost future four times as large.
-pub(crate) fn caught<T>(future: impl Future<Output = T>) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
-    let mut future = Box::pin(future);
+/// The future is boxed, because each level of nested sections would otherwise make the outermost future four times as large. Its
+/// type is erased, because the proof of `Send` would otherwise descend through every level and exceed the recursion limit.
+pub(crate) fn caught<'a, T>(
+    future: impl Future<Output = T> + Send + 'a,
+) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
+    let mut future: Pin<Box<dyn Future<Output = T> + Send + 'a>> = Box::pin(future);
     poll_fn(move |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
         Ok(poll) => poll.map(Ok),
         Err(panic) => Poll::Ready(Err(panic)),
