@@ -1,5 +1,9 @@
 # shellcheck shell=bash
-# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end, and fails nothing.
+# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end. That fails
+# the run only if the tool guards a promise: the oldest Rust, and cargo-semver-checks.
+
+# The last release, with which this code must be compatible.
+baseline=e052714
 
 # Runs a command under a title. A failure is kept for the end, so that the other checks still run.
 step() {
@@ -21,6 +25,9 @@ check() {
     step "unit tests" cargo test "${packages[@]}" --lib --bins --all-features
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
     [ -n "$all_checks$ci" ] || return 0
+    step "the tests with the default features" cargo clippy --all-targets -- -D warnings
+    check_features async cli
+    step "the package with the oldest Rust" package_with_oldest_rust
     step "floors: formatting" rustfmt --check --edition 2024 tests/compat/floors/{shop/src,async/examples}/*.rs
     step "recipes: formatting" cargo fmt --manifest-path tests/compat/recipes/Cargo.toml --check
     if need_tool lychee; then step "links" lychee --offline --include-fragments ./*.md docs examples/README.md; else untested "links: lychee can't be installed"; fi
@@ -42,12 +49,16 @@ facts_with_newer_client_on() {
     untested "$title: it doesn't run here"
 }
 
-check_the_rest() {
-    local features server
-    for features in "" async bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum cli; do
+check_features() {
+    local features
+    for features; do
         step "the crate with ${features:-no features}" cargo clippy --no-default-features --features "$features" -- -D warnings
     done
-    step "the tests with the default features" cargo clippy --all-targets -- -D warnings
+}
+
+check_the_rest() {
+    local server
+    check_features "" bb8 deadpool blocking {async,blocking},{fence,job,mariadb,operator} migrations quorum
     step "an async application links no C library" links_no_c_library
     step "the compiler names the feature mariadb" names_the_feature_mariadb
     step "recipes: lints" cargo clippy --manifest-path tests/compat/recipes/Cargo.toml --target-dir "$(target_folder)/recipes" --all-targets -- -D warnings
@@ -75,31 +86,29 @@ links_no_c_library() {
     cargo build --quiet --package async-only && ! ldd target/debug/async-only | grep -iE 'maria|mysql'
 }
 
-# What those get who depend on the crate: what is in the package, with the oldest Rust and with the oldest dependencies that it
-# says it works with, licences, known vulnerabilities, and whether a new version breaks the last one.
+# Checks what those get who depend on the crate: the package, also with the oldest dependencies that it admits, licences,
+# known vulnerabilities, and whether a new version breaks the last one.
 check_package() {
-    rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
     package=$(mktemp -d)
     step "the package" unpack_package
     step "installation and upgrade" tests/install/run "$package" "${servers[@]}"
-    if rustup run "$rust" cargo --version >/dev/null 2>&1 || rustup toolchain install "$rust" --profile minimal; then
-        step "the package with Rust $rust" package_with_oldest_rust
-    else
-        untested "Rust $rust: rustup can't install it"
-    fi
     step "the package with the oldest dependencies" package_with_oldest_dependencies
     check_dependencies
-    check_compatibility
+    step "compatibility with $baseline" check_compatibility
     rm -rf "$package"
 }
 
 unpack_package() {
     rm -f "$target"/package/*.crate
-    cargo package --no-verify --allow-dirty &&  tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1 --touch
+    cargo package --no-verify --allow-dirty && tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1 --touch
 }
 
 # The library and the program only: the tests' dependencies need a newer Rust.
-package_with_oldest_rust() { RUSTUP_TOOLCHAIN=$rust check_unpacked oldest-rust; }
+package_with_oldest_rust() (
+    package=$(mktemp -d)
+    trap 'rm -rf "$package"' EXIT
+    unpack_package && use_rust "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" && check_unpacked oldest-rust
+)
 
 # Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing is
 # compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and futures-core are
@@ -126,10 +135,18 @@ check_dependencies() {
 }
 
 check_compatibility() {
-    if need_tool cargo-semver-checks; then
-        # As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
-        step "compatibility with 82727cb" cargo semver-checks --package diesel-named-lock --all-features --baseline-rev 82727cb --release-type minor
-    else
-        untested "compatibility with 82727cb: cargo-semver-checks can't be installed"
-    fi
+    need_tool cargo-semver-checks || return
+    # As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
+    cargo semver-checks --package diesel-named-lock --all-features --baseline-rev "$baseline" --release-type minor
+}
+
+# A new user gets the newest dependencies, and a release of tokio can change what the compiler must prove about a future.
+test_newest_dependencies() {
+    local server newest=$target/newest feature_options=(--features bb8,deadpool,migrations)
+    local packages=(--manifest-path "$newest/clone/Cargo.toml" --target-dir "$newest")
+    rm -rf "$newest/clone" && git clone --quiet . "$newest/clone"
+    cargo update --quiet --manifest-path "$newest/clone/Cargo.toml"
+    build nonblocking
+    for server in "${servers[@]}"; do plan "$server" "" nonblocking; done
+    run_suites
 }

@@ -145,6 +145,17 @@ need_mysql_release() {
 # Installs the package $2 into the folder $1.
 from_conda() { has micromamba && micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"; }
 
+# Switches this shell to the Rust version $1, from rustup or else from conda-forge.
+use_rust() {
+    local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/rust-$1
+    if [ ! -e "$folder/bin/cargo" ] && { rustup run "$1" cargo --version || rustup toolchain install "$1" --profile minimal; }; then
+        export RUSTUP_TOOLCHAIN=$1
+    elif [ -e "$folder/bin/cargo" ] || from_conda "$folder" "rust=$1"; then
+        PATH=$folder/bin:$PATH
+    fi
+    [[ $(rustc --version) == "rustc $1."* ]] || fail "missing: Rust $1. Neither rustup nor micromamba can install it"
+}
+
 # Puts the program $1 on PATH. Further arguments are for `cargo install`, if its crate has another name. Building one takes
 # minutes, so it is kept in the user's cache, for all clones.
 need_tool() {

@@ -35,6 +35,7 @@ workers=6
 feature_options=(--all-features)
 client=
 application=
+newest=
 planned=()
 
 # Builds the suites of these names, with the client library $client, and lists them in `built`.
@@ -54,7 +55,7 @@ plan() {
         [ -s "$logs/$server.version" ] || "$target/debug/test-server" "$server" >"$logs/$server.version" || fail "the server $server doesn't start"
         # Its first line begins with the product and the version.
         title=$(<"$logs/$server.version")
-        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}
+        title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}${newest:+ with the newest dependencies}
     fi
     for suite in "${@:3}"; do [ -z "$suite" ] || planned+=("$server|$title|$suite|$options"); done
 }
@@ -110,7 +111,7 @@ finish_suites() {
 run_suite() {
     local server title suite options log passed failed skipped status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
-    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}-$suite.log
+    log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}${newest:+-newest}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
     # shellcheck disable=SC2086 # The options are words.
     TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} "$(sed -n "s/^$suite //p" "$logs/programs")" \
