@@ -236,9 +236,14 @@ impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
         self.within(STEP_TIMEOUT, move |_| connect().map_err(CampaignError::NoConnection))
     }
 
-    async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
+    async fn acquire(
+        &self,
+        mut conn: C,
+        wait: Duration,
+        was_checked: bool,
+    ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
         self.within(wait + RESPONSE_LIMIT, move |election| {
-            ready(election.check_primary::<Blocking, C>(&mut conn))?;
+            ready(election.check_primary::<Blocking, C>(&mut conn, was_checked))?;
             Ok(election.lock(wait).acquire(conn))
         })
     }

@@ -167,9 +167,14 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
         conn.map_err(CampaignError::NoConnection)
     }
 
-    async fn acquire(&self, mut conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
+    async fn acquire(
+        &self,
+        mut conn: C,
+        wait: Duration,
+        was_checked: bool,
+    ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
         let mut checking = kill_on_drop(&mut conn);
-        let checked = self.election.check_primary::<Nonblocking, C>(&mut checking).await;
+        let checked = self.election.check_primary::<Nonblocking, C>(&mut checking, was_checked).await;
         finished(checking, checked)?;
         Ok(NamedLock::from(self.election.lock(wait)).acquire(conn).await)
     }

@@ -48,7 +48,12 @@ pub(super) trait Candidate<C> {
     async fn connect(&self) -> Result<C, CampaignError>;
 
     /// Runs [`Election::check_primary`], and then waits for the lock.
-    async fn acquire(&self, conn: C, wait: Duration) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError>;
+    async fn acquire(
+        &self,
+        conn: C,
+        wait: Duration,
+        was_checked: bool,
+    ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError>;
 
     /// Runs [`Election::begin_term`].
     async fn take_over(&self, guard: Self::Guard) -> Result<Self::Leadership, CampaignError>;
@@ -124,13 +129,15 @@ impl Election {
         start: Instant,
         timeout: Duration,
     ) -> Result<K::Leadership, CampaignError> {
-        let mut conn = candidate.connect().await?;
+        let (mut conn, mut was_checked) = (candidate.connect().await?, false);
         let guard = loop {
             let left = timeout.saturating_sub(start.elapsed());
             // A firewall may drop a connection that is idle for longer.
-            match candidate.acquire(conn, left.min(self.idle_limit)).await? {
+            match candidate.acquire(conn, left.min(self.idle_limit), was_checked).await? {
                 Ok(guard) => break guard,
-                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => conn = failed.conn,
+                Err(failed) if failed.error.is_timeout() && self.idle_limit < left => {
+                    (conn, was_checked) = (failed.conn, true)
+                }
                 Err(failed) => return Err(failed.error.into()),
             }
         };
@@ -143,8 +150,12 @@ impl Election {
     }
 
     /// Returns whether the server accepts writes. After an error the session is killed, so that any pool connects again.
-    pub(super) async fn check_primary<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, CampaignError> {
-        let checked = is_writable::<D, C>(conn, &self.needs_writable).await;
+    pub(super) async fn check_primary<D: Driver<C>, C>(
+        &self,
+        conn: &mut C,
+        was_checked: bool,
+    ) -> Result<bool, CampaignError> {
+        let checked = is_writable::<D, C>(conn, &self.needs_writable, was_checked).await;
         if checked.is_err() {
             kill_own::<D, C>(conn).await;
         }
@@ -156,7 +167,7 @@ impl Election {
         &self,
         mut guard: K::Guard,
     ) -> Result<(K::Watched, Term), CampaignError> {
-        let is_writable = self.check_primary::<K::Driver, C>(&mut guard).await?;
+        let is_writable = self.check_primary::<K::Driver, C>(&mut guard, true).await?;
         K::hold(&mut guard).watch_for_demotion(self.needs_writable.clone());
         #[cfg(feature = "fence")]
         let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
@@ -182,7 +193,7 @@ impl Election {
             warn!(
                 target: TARGET, connection;
                 "elected leader for named lock `{}` on a read-only server, so another process may lead on the primary: \
-                 call `require_writable()` to lead only there", self.name()
+                 call `require_writable()` to lead only on a writable server", self.name()
             );
         }
         debug!(target: TARGET, connection; "elected leader for named lock `{}` on connection {connection}", self.name());

@@ -152,7 +152,7 @@ impl Hold {
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.
     pub(crate) async fn still_holds<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         if let Some(is_required) = &self.needs_writable {
-            is_writable::<D, C>(conn, is_required).await?;
+            is_writable::<D, C>(conn, is_required, true).await?;
         }
         let names = self.names.as_slice();
         if names.len() > 1 && query_with_retry::<D, C, _>(conn, &CountHeld { names }).await?.0 == names.len() {

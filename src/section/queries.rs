@@ -107,8 +107,18 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
 
 /// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error. Once it does, it is required to,
 /// because a read-only server may then be a demoted primary.
-pub(crate) async fn is_writable<D: Driver<C>, C>(conn: &mut C, is_required: &AtomicBool) -> QueryResult<bool> {
-    let is_writable = !query_with_retry::<D, C, _>(conn, &IsReadOnly).await?;
+///
+/// `innodb_read_only` changes only with a restart, and on MariaDB its query would fill the slow log. So if the session
+/// `was_checked` before, that query is sent only to confirm a promotion.
+pub(crate) async fn is_writable<D: Driver<C>, C>(
+    conn: &mut C,
+    is_required: &AtomicBool,
+    was_checked: bool,
+) -> QueryResult<bool> {
+    let mut is_writable = !was_checked || !query_with_retry::<D, C, _>(conn, &IsReadOnly::<false>).await?;
+    if is_writable && !(was_checked && is_required.load(Ordering::Relaxed)) {
+        is_writable = !query_with_retry::<D, C, _>(conn, &IsReadOnly::<true>).await?;
+    }
     if is_required.fetch_or(is_writable, Ordering::Relaxed) && !is_writable {
         return Err(Error::QueryBuilderError("the server is read-only".into()));
     }

@@ -1,7 +1,7 @@
 //! Statements about the session itself: its health, timeouts, leftover state, last error and end.
 
 use diesel::{
-    query_builder::{AstPass, Query, QueryFragment},
+    query_builder::{AstPass, Query, QueryFragment, QueryId},
     result::QueryResult,
     sql_types::{BigInt, Integer, Nullable, Unsigned},
 };
@@ -31,36 +31,50 @@ impl Statement for Ping {
     fn read(&self, _: Self::Row) {}
 }
 
+/// The variable is a number, or from MariaDB 12 on one of several words.
+const READ_ONLY_IS_SET: &str = "CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')";
+
 /// Pushes whether the server refuses writes. A MariaDB without InnoDB refuses the form that `assumes_innodb`; the other one is slower there.
 pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, assumes_innodb: bool) {
-    // The first variable is a number, or from MariaDB 12 on one of several words. An Aurora reader sets only the second.
-    out.push_sql("CAST(CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF') ");
+    out.push_sql("CAST(");
+    out.push_sql(READ_ONLY_IS_SET);
+    // An Aurora reader sets only `innodb_read_only`.
     out.push_sql(if assumes_innodb {
-        "OR @@global.innodb_read_only"
+        " OR @@global.innodb_read_only"
     } else {
         // Only MySQL reads `/*!50700 */`, and only MariaDB `/*M! */`.
-        "/*!50700 OR @@global.innodb_read_only */ /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
+        " /*!50700 OR @@global.innodb_read_only */ /*M! OR EXISTS (SELECT 1 FROM information_schema.GLOBAL_VARIABLES \
          WHERE VARIABLE_NAME = 'INNODB_READ_ONLY' AND VARIABLE_VALUE = 'ON') */"
     });
     out.push_sql(" AS SIGNED)");
 }
 
-pub(crate) struct IsReadOnly;
+/// Unless it `CHECKS_INNODB`, it reads `innodb_read_only` only on MySQL, where that costs nothing.
+pub(crate) struct IsReadOnly<const CHECKS_INNODB: bool>;
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for IsReadOnly {
+impl<DB: NamedLockBackend, const CHECKS_INNODB: bool> QueryFragment<DB> for IsReadOnly<CHECKS_INNODB> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        push_is_read_only(&mut out, false);
+        if CHECKS_INNODB {
+            push_is_read_only(&mut out, false);
+        } else {
+            out.push_sql("CAST(");
+            out.push_sql(READ_ONLY_IS_SET);
+            out.push_sql(" /*!50700 OR @@global.innodb_read_only */ AS SIGNED)");
+        }
         Ok(())
     }
 }
 
-impl Query for IsReadOnly {
+impl<const CHECKS_INNODB: bool> Query for IsReadOnly<CHECKS_INNODB> {
     type SqlType = BigInt;
 }
 
-cached!(IsReadOnly => IsReadOnly);
+cached!(IsReadOnly<true> => IsReadOnly<true>, IsReadOnly<false> => IsReadOnly<false>);
 
-impl Statement for IsReadOnly {
+impl<const CHECKS_INNODB: bool> Statement for IsReadOnly<CHECKS_INNODB>
+where
+    Self: QueryId,
+{
     type Row = i64;
     type Response = bool;
 

@@ -165,6 +165,40 @@ mod slow {
         assert!(start.elapsed() < Duration::from_secs(50), "{:?}", start.elapsed());
     }
 
+    /// After 100 seconds, pauses that doubled without a limit would put the next probe 80 seconds away.
+    #[test]
+    fn a_wait_moves_to_a_new_server_within_a_minute_however_long_the_old_one_was_gone() {
+        let (old, new, name) = (private_server(), server(), fresh("vanished"));
+        let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
+        assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
+        let mut run = Program::start(&mut tool_at(proxy.url(), &["run", &name, "true"]));
+        wait_until_waiting_on(&old);
+        signal(&old, Signal::STOP);
+        sleep(Duration::from_secs(102));
+        proxy.lead_to(new);
+        assert_eq!(run.status_within(Duration::from_secs(60)), 0, "{}", run.stderr);
+    }
+
+    /// MariaDB logs each query of `information_schema` as one that uses no index.
+    #[test]
+    fn pings_and_renewed_campaigns_write_nothing_to_the_slow_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let file = format!("--slow-query-log-file={}", log.path().display());
+        let server = start(&["--slow-query-log", &file, "--log-queries-not-using-indexes", "--long-query-time=3600"]);
+        let run =
+            Program::start(&mut tool_at(server.url(), &["run", "x", "--require-writable", "-c", "echo ran; exec cat"]));
+        run.stdout.wait_for("ran");
+        let url = server.url().to_owned();
+        let election = LeaderElection::new("y", move || DbConnection::establish(&url)).unwrap();
+        let leader = election.campaign(SOON).unwrap();
+        let entries = || std::fs::read_to_string(log.path()).unwrap().matches("read_only").count();
+        let before = entries();
+        // This outlasts the default idle limit, in which the leader pings three times and the candidate renews its wait.
+        assert!(election.campaign(Duration::from_secs(17)).unwrap_err().is_timeout());
+        assert!(leader.is_leader());
+        assert_eq!(entries() - before, usize::from(!is_mysql()), "only the candidate's first check is logged");
+    }
+
     /// A frozen server greets no new connection, like a proxy at its `maxconn`.
     #[test]
     fn a_wait_continues_if_a_full_proxy_lets_no_probe_through() {

@@ -191,6 +191,14 @@ fn a_server_that_returns_with_only_innodb_read_only_gets_no_leader() {
     server.start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
     assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
     assert_read_only(election.campaign(SECOND));
+
+    // A candidate that has seen no writable server may lead here, and its pings don't take this one for writable.
+    let newcomer = candidate("newcomer", server.url());
+    let leader = newcomer.campaign(SOON).unwrap();
+    let elected = std::time::Instant::now();
+    wait_until("a ping", || elected.elapsed() > leader.silent_for());
+    leader.resign().unwrap();
+    newcomer.campaign(SOON).unwrap().resign().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -121,7 +121,7 @@ scripted! {
     ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Else];
 }
 
-impl Scripted for crate::statement::session::IsReadOnly {}
+impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
 
 impl Scripted for crate::statement::holder::HeldOn<'_> {}
 

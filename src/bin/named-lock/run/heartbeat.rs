@@ -74,7 +74,7 @@ impl Heartbeat<'_> {
     }
 
     async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
-        if self.options.require_writable && sql::session(conn).await.is_ok_and(|session| session.is_read_only) {
+        if self.options.require_writable && sql::has_become_read_only(conn).await == Ok(true) {
             complain_aside("the server has become read-only, so its lock no longer counts (--require-writable)".into());
             return false;
         }

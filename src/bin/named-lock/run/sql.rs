@@ -32,6 +32,13 @@ pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     Ok(Session { id, idle_limit: Duration::from_secs(seconds), is_read_only, limits_statements })
 }
 
+/// Omits MariaDB's `innodb_read_only`, which changes only with a restart, and whose query would fill the slow log.
+pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResult<bool> {
+    let query =
+        "SELECT CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */ LIMIT 1";
+    sql::<Bool>(query).get_result(conn).await
+}
+
 /// MariaDB's limit would end the wait for the lock. The library overrides MySQL's by itself.
 pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
     conn.batch_execute("SET SESSION max_statement_time = 0").await

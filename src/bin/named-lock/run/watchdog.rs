@@ -13,6 +13,9 @@ use crate::server::{Address, RESPONSE_LIMIT};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// With this, a new server is found within a minute: a probe that hangs, this pause, and two probes with an interval.
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
 /// A single probe may find the lock free because it is just changing hands.
 const MAX_FAILED_PROBES: u32 = 2;
 
@@ -61,7 +64,7 @@ impl Watchdog<'_> {
             let is_gone = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok().flatten();
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
             // The server counts abandoned handshakes, and blocks a host after too many.
-            pause = if is_gone.is_some() { PROBE_INTERVAL } else { pause * 2 };
+            pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
     }
 
