@@ -76,7 +76,7 @@ fn an_option_file_supplies_what_the_url_leaves_out() {
 
 #[test]
 fn a_wrong_file_is_named_and_not_quoted() {
-    for option in ["--password-file", "--defaults-file", "--env-file"] {
+    for option in ["--defaults-file", "--env-file"] {
         let refused = finish(tool(&["holder", "x", option, "/no/such/file"]));
         assert_eq!(refused.status, 64);
         assert_one_sentence(&refused.stderr, "file /no/such/file: No such file");
@@ -129,6 +129,16 @@ fn an_env_file_expands_variables_as_a_shell_does() {
         let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
         let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
         assert_one_sentence(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
+    }
+}
+
+#[test]
+fn a_password_in_place_of_its_file_is_not_repeated() {
+    for argument in ["secret", "/no/such/secret", "/etc/passwd/secret", &"secret".repeat(50)] {
+        let refused = finish(tool(&["holder", "x", "--password-file", argument]));
+        assert_eq!(refused.status, 64);
+        assert_one_sentence(&refused.stderr, "--password-file must be a path");
+        assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
     }
 }
 

@@ -8,7 +8,7 @@ mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, path::PathBuf};
+use std::{collections::HashSet, env, fs, path::PathBuf};
 
 use clap::Args;
 
@@ -137,6 +137,10 @@ impl Credentials {
 
     fn password(&self) -> Result<Option<String>, Failure> {
         if let Some(path) = &self.password_file {
+            // The message must not repeat the argument, which may be the password itself.
+            if let Err(error) = fs::metadata(path) {
+                return Err(Failure::usage(format!("the argument of --password-file must be a path: {error}")));
+            }
             let text = TextFile { kind: "password file", path }.read()?;
             return Ok(Some(text.lines().next().unwrap_or_default().to_owned()));
         }
