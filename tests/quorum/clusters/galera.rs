@@ -71,6 +71,29 @@ fn a_lock_survives_the_kill_of_a_node_of_galera_and_only_the_statements_on_that_
     });
 }
 
+/// With `wsrep_sync_wait`, a statement waits until the cluster has noticed the crash, and so does the release.
+#[test]
+fn a_section_that_waits_for_galera_survives_the_crash_of_another_node_with_the_limits_of_the_guide() {
+    on_galera(|cluster| {
+        let set_sync_wait = |nodes: &[Server], value: u8| {
+            let set = format!("SET GLOBAL wsrep_sync_wait = {value}");
+            nodes.iter().for_each(|node| connect_to(node).batch_execute(&set).unwrap());
+        };
+        set_sync_wait(&cluster.nodes, 1);
+        let quorum = nodes(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
+        let section = quorum.run(&lock(&fresh("sync_wait")), |_| {
+            kill_9(&cluster.nodes[2]);
+            // The time of the release is this test's input.
+            thread::sleep(Duration::from_secs(2));
+            Outcome::Ok(())
+        });
+        section.expect("two of three");
+        set_sync_wait(&cluster.nodes[..2], 0);
+        cluster.nodes[2].start_again().unwrap();
+        cluster.wait_for_all();
+    });
+}
+
 /// A node without its majority grants named locks, and nothing else: error 1047.
 #[test]
 fn a_node_that_is_parted_from_galera_is_a_member_and_as_a_home_its_statements_fail() {
