@@ -1,4 +1,4 @@
-//! The same locks on the connections of `diesel-async`. Feature `async`; links no C library.
+//! Named locks on the connections of `diesel-async`. Feature `async`; links no C library.
 //!
 //! [`NamedLockExt`] and [`NamedLock`] have the methods of their blocking namesakes, with the same meaning, options and errors. Import
 //! them from here instead.

@@ -73,6 +73,7 @@ pub mod fencing {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("../../docs/cli.md")]
+#[doc = include_str!("../../docs/cli-server.md")]
 pub mod command_line {}
 
 #[doc = include_str!("links.md")]

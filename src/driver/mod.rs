@@ -47,7 +47,7 @@ pub(crate) trait Driver<C> {
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>;
 
-    /// The same, and a failure comes with the server's error number.
+    /// Sends a query like `query`, and returns a failure with the server's error number.
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Self: Sized,

@@ -33,7 +33,7 @@ pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// The same before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a dead async connection.
+/// Commits before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a dead async connection.
 pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     if D::is_in_test_transaction(conn) {
         return Ok(());

@@ -193,7 +193,7 @@ pub enum NamedLockError {
         name: LockName,
         /// How long the section had waited.
         waited: Duration,
-        /// The server's error. `None` if it Returned NULL, as MariaDB does.
+        /// The server's error. `None` if it returned NULL, as MariaDB does.
         source: Option<Diesel>,
     },
 

@@ -27,7 +27,7 @@ pub(crate) fn time_in_queue(in_queue: Duration) -> String {
 
 const BEHIND: &str = "behind other threads of this process";
 
-/// Without what took less than a millisecond.
+/// Omits the parts that took less than a millisecond.
 fn in_parts(parts: &[(Duration, &str)]) -> String {
     let long = parts.iter().filter(|(time, _)| *time >= Duration::from_millis(1));
     let long: Vec<_> = long.map(|(time, on)| format!("{time:.3?} {on}")).collect();

@@ -39,7 +39,7 @@ pub(crate) async fn check<D: Driver<C>, C>(
     }
 }
 
-/// The same for all names that are one lock on MySQL.
+/// Returns one key for all names that are one lock on MySQL.
 fn key(name: &LockName) -> Vec<u8> {
     name::folded(name.as_str()).into_bytes()
 }

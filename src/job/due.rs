@@ -32,7 +32,7 @@ pub(super) enum End {
 pub(super) struct Past {
     /// By the server's clock at that time.
     pub(super) started: SystemTime,
-    /// The same. If the clock was set back since: when a later attempt first saw that.
+    /// Equal to `started`, unless the clock was set back since. Then it is when a later attempt first saw that.
     pub(super) counts_from: SystemTime,
     /// Zero if it never ended.
     pub(super) took: Duration,

@@ -248,7 +248,7 @@ impl SingletonJob {
     /// Runs `async |watch, run| …` while the session is kept alive, like
     /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive).
     ///
-    /// The same task sends the pings, so `work` must not block its thread: compute in `spawn_blocking`, and call [`Watch::is_lost`] between
+    /// The task that runs `work` also sends the pings, so `work` must not block its thread: compute in `spawn_blocking`, and call [`Watch::is_lost`] between
     /// steps.
     ///
     /// # Errors

@@ -21,7 +21,7 @@ pub(crate) struct Requests {
     requested: Mutex<bool>,
     /// For threads that wait for a request or for a loss.
     pub(crate) changed: Condvar,
-    /// The same for tasks.
+    /// For tasks that wait for a request or for a loss.
     #[cfg(feature = "async")]
     pub(crate) notice: tokio::sync::Notify,
 }

@@ -22,7 +22,7 @@ use crate::{
 /// Cheap to clone. It holds nothing by itself: [`run`](Self::run) and its siblings acquire the lock for one section.
 ///
 /// ```no_run
-/// use std::{sync::Arc, time::Duration};
+/// use std::time::Duration;
 ///
 /// use diesel::{MysqlConnection, prelude::*};
 /// use diesel_named_lock::{NamedLock, NamedLockError};
@@ -73,7 +73,7 @@ impl NamedLock {
     /// Creates a lock for a `static`, with a name that is checked at compile time. Options can be set in the `static`, too.
     ///
     /// ```
-    /// use std::{sync::Arc, time::Duration};
+    /// use std::time::Duration;
     ///
     /// use diesel_named_lock::NamedLock;
     ///
@@ -145,7 +145,7 @@ impl NamedLock {
     /// [`NamedLockError::Interrupted`].
     ///
     /// ```
-    /// # use std::{sync::Arc, time::Duration};
+    /// # use std::time::Duration;
     /// # use diesel_named_lock::NamedLock;
     /// let lock = NamedLock::new("shop:stock")?.timeout(Duration::from_millis(300));
     /// # Ok::<_, diesel_named_lock::NamedLockError>(())
@@ -232,7 +232,7 @@ impl NamedLock {
     /// Costs three round trips more. In a [`NamedLockPool`](crate::pool::NamedLockPool), such a section takes part in no hand-off.
     ///
     /// ```no_run
-    /// # use std::{sync::Arc, time::Duration};
+    /// # use std::time::Duration;
     /// # use diesel::{MysqlConnection, prelude::*};
     /// # use diesel_named_lock::{NamedLock, NamedLockExt};
     /// # fn render_all() -> String { String::new() }

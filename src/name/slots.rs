@@ -52,7 +52,7 @@ impl Slots {
         &self.names
     }
 
-    /// The same as names of one section, in the order in which it acquires them.
+    /// Returns the turnstile and the slots as the names of one section, in the order in which it acquires them.
     ///
     /// A writer takes the last slot first. Readers seldom hold it, so they can tell a writer that waits from a reader that passes the
     /// turnstile. Behind the turnstile, the order can't cause a deadlock.

@@ -134,7 +134,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
         lock(&self.0).by_key.get(key).map_or(0, |line| line.waiting.len())
     }
 
-    /// The same for all keys together.
+    /// The number of entries that wait, for all keys together.
     pub(crate) fn total_waiting(&self) -> usize {
         lock(&self.0).by_key.values().map(|line| line.waiting.len()).sum()
     }

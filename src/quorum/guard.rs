@@ -15,7 +15,7 @@ use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TA
 ///
 /// # When it is dropped
 ///
-/// The same happens as in [`release`](Self::release), even if a panic drops it. Errors, which nobody can receive then, are logged at `warn`.
+/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can receive then, are logged at `warn`.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct QuorumGuard<M>
 where
@@ -45,8 +45,8 @@ where
     ///
     /// If another server was promoted since the last call, the home is another one than before, unless a transaction is open on the connection.
     ///
-    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. A closure that computes for longer than the
-    /// [idle limit](crate::NamedLock::idle_limit) does so in
+    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. Wrap any computation that outlasts the
+    /// [idle limit](crate::NamedLock::idle_limit) in
     /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     ///
     /// # Errors

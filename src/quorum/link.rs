@@ -28,7 +28,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     tasks: Sender<Task<M>>,
-    /// That of its responses.
+    /// The slot in which the thread's responses arrive.
     slot: usize,
 }
 

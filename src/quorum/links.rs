@@ -81,7 +81,7 @@ where
         self.nodes[node].link = None;
     }
 
-    /// The same, for a thread that may be waiting for a silent server.
+    /// Cuts the link to a thread that may be waiting for a silent server.
     pub(super) fn dismiss(&mut self, node: usize) {
         if let Some(link) = &self.nodes[node].link {
             self.common.responses.expect(link.slot());

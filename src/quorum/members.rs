@@ -62,7 +62,7 @@ impl Members {
         self.lock().speakers[node] = thread;
     }
 
-    /// That of the session on this node, which may have shorter timeouts than the session before.
+    /// Sets how long the session on this node may be silent. It may have shorter timeouts than the session before.
     pub(super) fn set_longest_silence(&self, Voice { node, thread }: Voice, time: Duration) {
         let mut known = self.lock();
         if known.speakers[node] == Some(thread) {

@@ -17,7 +17,7 @@ use crate::statement::{
 /// The server that a connection leads to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
-    /// The same after a restart.
+    /// This does not change with a restart.
     pub(crate) place: ServerId,
     pub(crate) run: ServerIncarnation,
     /// Whether ordinary accounts can't write there.

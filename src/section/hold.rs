@@ -138,7 +138,7 @@ impl Hold {
         true
     }
 
-    /// The same for the first lock. Returns the server that it is held on.
+    /// Confirms only the first lock, and returns the server that it is held on.
     #[cfg(feature = "blocking")]
     pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
         let (found, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;

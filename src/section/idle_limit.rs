@@ -24,7 +24,7 @@ pub(crate) async fn limit_idle_time<D: Driver<C>, C>(
     shorten_timeouts::<D, C>(conn, timeouts, limit).await
 }
 
-/// The same, if the timeouts are known.
+/// Shortens the session's timeouts, whose current values are known.
 pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
     conn: &mut C,
     before: Timeouts,

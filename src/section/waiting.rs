@@ -57,7 +57,7 @@ async fn wait_once<D: Driver<C>, C>(
         Wait::Seconds(seconds) => {
             D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|response| (response, true))
         }
-        // MySQLTriesOnce first, so that a free lock costs it one round trip, too.
+        // MySQL first tries once, so that a free lock costs it one round trip, too.
         Wait::Millis(millis) => {
             D::query_diagnosed(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }).await
         }

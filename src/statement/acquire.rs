@@ -18,7 +18,7 @@ use crate::{name::LockName, session::ConnectionId, time::Timeout};
 pub(crate) enum Response {
     /// This session holds the lock now, and did not before.
     Granted(ConnectionId),
-    /// The same, unless the session held it before: its `pseudo_thread_id` is set, so `CONNECTION_ID()` is not its id.
+    /// This session holds the lock now, and may have held it before: its `pseudo_thread_id` is set, so `CONNECTION_ID()` is not its id.
     GrantedUnderPseudoId,
     /// This session already held it. Nothing was added.
     HeldBefore(ConnectionId),

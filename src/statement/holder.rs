@@ -21,7 +21,7 @@ pub(crate) struct Holding {
     /// The value of `CONNECTION_ID()`.
     pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
-    /// Whether the own_session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
+    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
     pub(crate) in_transaction: Option<bool>,
 }
 

@@ -20,7 +20,7 @@ use crate::{
 pub(crate) enum Response {
     /// The session holds this slot now, and did not before. 0 is the first slot. If it is the last one, the turnstile was released.
     Slot(usize),
-    /// The same, but the session did not hold the turnstile that it should have released.
+    /// The session holds this slot now, but did not hold the turnstile that it should have released.
     SlotOnly(usize),
     /// No slot is free. The session holds the turnstile.
     Full,

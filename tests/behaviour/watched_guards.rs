@@ -272,7 +272,7 @@ fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let watched = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
     let watched = watched.keep_alive(OFTEN).unwrap();
-    assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network recovers");
+    assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network works");
     network.partition();
     let silent = Instant::now();
     assert!(watched.lost(SOON));
@@ -293,7 +293,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
     let own = guard.connection_id().get();
     let watched = guard.keep_alive(WAIT_TIMEOUT / 3).unwrap();
     let mut before = Duration::ZERO;
-    wait_until("a ping to be responded", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
+    wait_until("the response to a ping", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
     network.partition();
     let (dropped, is_dropped) = mpsc::channel();
     thread::spawn(move || {

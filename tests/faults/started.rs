@@ -77,7 +77,7 @@ impl Started {
     /// libmariadb lets processes inherit its connections.
     fn has_sockets(&self) -> bool {
         let process = format!("/proc/{}", self.0.as_raw_nonzero());
-        // It has its name once those are closed that it is not to inherit.
+        // The new name shows that `exec` has closed the close-on-exec descriptors.
         let name = || fs::read_to_string(format!("{process}/comm")).unwrap_or_default();
         wait_until("the started program to run", || name() == "tail\n");
         let files = fs::read_dir(format!("{process}/fd")).expect("a process that lives");

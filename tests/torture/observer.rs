@@ -18,7 +18,7 @@ use crate::{
     tasks::dropping::give_up,
 };
 
-/// As many attempts as this crate makes at a query. After so many, it was not responded.
+/// As many attempts as this crate makes at a query. After that many, the query counts as failed.
 const ATTEMPTS: usize = 20;
 
 /// So many statements are remembered, and so many of them told.

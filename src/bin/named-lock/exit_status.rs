@@ -63,7 +63,7 @@ Exit status, in the convention of monitoring plugins:
 pub const OF_JOBS: &str = "\
 Exit status with --success-within, in the convention of monitoring plugins:
    0  OK: the job has succeeded within that time
-   2  CRITICAL: it has not, or it has never run
+   2  CRITICAL: it has not, it has never run, or its last period or a key is given up
    3  UNKNOWN: the ledger can't be read, or the command line is wrong";
 
 pub const OF_HOLDER: &str = "\

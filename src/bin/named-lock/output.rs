@@ -25,7 +25,7 @@ pub fn complain(text: impl Display) {
     let _ = writeln!(io::stderr(), "named-lock: {}", one_line(&text.to_string()));
 }
 
-/// The same in a thread of its own, because a terminal that is stopped (Ctrl-S) must not stop the program.
+/// Writes that line in a thread of its own, because a terminal that is stopped (Ctrl-S) must not stop the program.
 pub fn complain_aside(text: String) -> JoinHandle<()> {
     spawn_blocking(move || complain(text))
 }

@@ -140,7 +140,7 @@ fn release_locks(server: &mut Server, release: &ReleaseLocks<'_>) -> Vec<release
     release.names.iter().rev().map(|name| release_for(server, release.session, name)).collect()
 }
 
-/// The same for each of the locks, or something else for the first or the last.
+/// Returns responses that are equal for all locks, or differ only for the first or the last.
 fn several_releases(names: usize) -> Vec<Vec<release::Response>> {
     use release::Response::{HeldAgain, NotHeld, OtherSession, Released};
     let mixed = [NotHeld, HeldAgain].into_iter().flat_map(|other| [0, names - 1].map(|at| (at, other)));

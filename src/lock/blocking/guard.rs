@@ -29,7 +29,7 @@ use crate::{
 ///
 /// # When it is dropped
 ///
-/// The same happens as in [`release`](Self::release), even if a panic drops it. Errors, which nobody can receive then, are logged at
+/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can receive then, are logged at
 /// `warn`, with the lock and the connection. Then the connection is dropped, too, so that it returns to its pool.
 ///
 /// # What it does not promise
@@ -90,7 +90,7 @@ impl NamedLock {
         })
     }
 
-    /// The same, but a timeout does not say who holds the lock.
+    /// Acquires the lock, but does not query its holder after a timeout.
     pub(crate) fn acquire_unexplained<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         let request = match self.request() {
             Ok(request) => request,

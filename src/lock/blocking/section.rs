@@ -173,7 +173,7 @@ impl<P: BlockingAccess> HeldLock<P> {
         ready(hold.is_confirmed::<Blocking, _>(conn.connection()))
     }
 
-    /// The same for the first of the locks, and on which server it is held.
+    /// Returns the server on which the first lock is held, if that server confirms it.
     pub(crate) fn confirmed_on(&mut self) -> Option<ServerIncarnation> {
         let (conn, hold) = &mut *self.guarded;
         ready(hold.confirmed_on::<Blocking, _>(conn.connection()))
@@ -196,7 +196,7 @@ impl<P: BlockingAccess> HeldLock<P> {
         (conn, section)
     }
 
-    /// The same, for a caller that logs the end by itself.
+    /// Releases the locks, for a caller that logs the end by itself.
     pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, Hold, Section<T>) {
         let (waited, granted) = (self.waited, self.granted);
         let (conn, hold) = &mut *self.guarded;

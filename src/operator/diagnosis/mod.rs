@@ -312,7 +312,7 @@ fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
             Severity::Warning,
             format!("The server kills a session that is idle for {limit:?} {when}(`{variable}`), and frees its locks."),
             format!(
-                "For closures that don't use their connection for longer, `SET SESSION {variable} = …`, or use the connection now and then."
+                "If a closure can be idle that long, raise this variable with `SET SESSION {variable} = …`, or ping the connection."
             ),
         ))
     };

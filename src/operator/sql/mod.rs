@@ -22,7 +22,7 @@ use crate::{
 /// Sends a query, and retries it if `KILL QUERY` may have interrupted it.
 ///
 /// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an interrupted subquery as empty, and
-/// Return 0 without an error.
+/// return 0 without an error.
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,
@@ -63,7 +63,7 @@ pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege,
     explain_failed::<D, C>(conn, privilege, Failed { number, error }).await
 }
 
-/// The same for a statement whose error number is known.
+/// Explains the failure of a statement whose error number is known.
 pub(crate) async fn explain_failed<D: Driver<C>, C>(
     conn: &mut C,
     privilege: Privilege,

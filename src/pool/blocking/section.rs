@@ -53,7 +53,7 @@ where
         Ok(pooled.release_or_hand_off(options, names, result, is_trusted))
     }
 
-    /// The same for a closure whose value does not say whether it has succeeded.
+    /// Runs a closure whose value does not say whether it has succeeded.
     pub(super) fn section<T>(
         self,
         work: impl FnOnce(&mut PooledConnection<M>) -> T,

@@ -301,7 +301,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
         self
     }
 
-    /// Sets how long after the server's grant a lock is handed off from task to task. A section that runs at the end of that time is not
+    /// Sets how long tasks may keep passing the lock on before it is released, counted from the server's grant. A section that runs at the end of that time is not
     /// interrupted. It is the last one before the release.
     ///
     /// Defaults to 50 ms.

@@ -63,7 +63,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
-    /// The same inside a transaction.
+    /// Runs `work` inside a transaction, once the lock is held.
     pub(super) async fn run_transaction<T, E, F>(self, work: F) -> Result<T, E>
     where
         T: Send,

@@ -1,4 +1,4 @@
-//! The same for slots behind a turnstile.
+//! Scripted sequences of responses for slots behind a turnstile.
 
 use std::sync::Arc;
 

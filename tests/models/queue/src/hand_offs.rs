@@ -72,7 +72,7 @@ fn who_takes_no_hand_off_gets_the_turn_without() {
 }
 
 #[test]
-fn a_place_that_is_dropped_strands_no_thread_and_hands_off_its_hand_off() {
+fn a_place_that_is_dropped_strands_no_thread_and_passes_its_hand_off_on() {
     let outcomes = explore(|world| {
         let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
         let held = world.acquire(0);
