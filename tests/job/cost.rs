@@ -63,6 +63,20 @@ fn a_job_without_a_ledger_takes_two_round_trips() {
 }
 
 #[test]
+fn an_error_without_a_failed_statement_costs_the_next_run_nothing() {
+    let database = database_with_ledger();
+    let mut conn = database.connect();
+    for job in [job("cost_error_plain"), job("cost_error").at_most_every(Duration::from_micros(1))] {
+        let succeed = |conn: &mut DbConnection| assert_eq!(run(&job, conn).unwrap(), RAN);
+        succeed(&mut conn);
+        succeed(&mut conn);
+        let before = counted(&mut conn, succeed);
+        assert_eq!(job.run(&mut conn, |_| Err::<(), _>(diesel::NotFound)), Err(diesel::NotFound));
+        assert_eq!(counted(&mut conn, succeed), before);
+    }
+}
+
+#[test]
 fn the_status_of_a_run_that_has_not_ended_takes_three_round_trips_and_six_if_it_never_will() {
     let (database, job) = (database_with_ledger(), job("cost_status").at_most_every(HOUR));
     let mut conn = database.connect();

@@ -15,13 +15,18 @@ use crate::fixture::*;
 /// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the limit.
 #[test]
 fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_nothing() {
-    assert_round_trips(6, Pool::builder);
+    assert_round_trips(6, Pool::builder, Ok(()));
+}
+
+#[test]
+fn an_error_without_a_failed_statement_costs_no_round_trip() {
+    assert_round_trips(6, Pool::builder, Err(()));
 }
 
 #[test]
 fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
     let limit = IdleLimit::new(Quorum::<Manager>::DEFAULT_IDLE_LIMIT).unwrap();
-    assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)));
+    assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)), Ok(()));
 }
 
 /// A temporary table would reveal a query of `information_schema`, which slows each section down on MariaDB.
@@ -35,12 +40,15 @@ fn a_section_makes_no_temporary_table() {
     assert_eq!(count() - second, second - first);
 }
 
-fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>) {
+fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, result: Result<(), ()>) {
     let pool = |url| builder().max_size(1).connection_timeout(SOON).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
     let (quorum, lock) =
         (nodes_of(&pools).answer_within(PATIENCE).build().unwrap(), lock(&fresh("counted")).wait_forever());
-    let section = || quorum.run(&lock, |_| Ok::<_, QuorumError>(())).expect("a section");
+    let section = || {
+        let returned = quorum.run(&lock, |_| result.map_err(|()| anyhow::anyhow!("sold out")));
+        assert_eq!(returned.map_err(|error| error.to_string()), result.map_err(|()| "sold out".to_owned()));
+    };
     let counted = || {
         wait_until("the connections to be back", || pools.iter().all(|pool| pool.state().idle_connections == 1));
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))

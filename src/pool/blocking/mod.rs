@@ -328,7 +328,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
         self
     }
 
-    /// Sets how long after the server's grant a lock is handed off from thread to thread. A section that runs at the end of that time is not
+    /// Sets how long threads may keep passing the lock on before it is released, counted from the server's grant. A section that runs at the end of that time is not
     /// interrupted. It is the last one before the release.
     ///
     /// Defaults to 50 ms.
