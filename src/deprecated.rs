@@ -1,6 +1,7 @@
 //! The names of the first release, so that its programs still compile. `docs/upgrading.md` lists what replaces them.
 //!
-//! What only moved is re-exported: `#[deprecated]` has no effect on a `use`, and an alias would make glob imports ambiguous.
+//! What only moved is re-exported: `#[deprecated]` has no effect on a `use`, and an alias would make glob imports
+//! ambiguous.
 #![allow(deprecated, missing_docs)]
 
 use std::time::Duration;

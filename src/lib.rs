@@ -1,5 +1,5 @@
-//! Runs a closure in one process at a time, across all machines, under a named lock of MySQL or MariaDB (`GET_LOCK`) that your own
-//! Diesel connection holds.
+//! Runs a closure in one process at a time, across all machines, under a named lock of MySQL or MariaDB (`GET_LOCK`)
+//! that your own Diesel connection holds.
 //!
 //! # A section
 //!
@@ -21,17 +21,20 @@
 //! 1. The server grants the lock to this connection. If it is not free in time, you get
 //!    [`Timeout`](NamedLockError::Timeout), which says who holds it.
 //! 2. The closure runs on this same connection.
-//! 3. The lock is released and the server confirms it, even if the closure fails or panics. Only then can the connection return to
-//!    its pool. If the server does not confirm the release, the session is killed and the pool closes the connection.
+//! 3. The lock is released and the server confirms it, even if the closure fails or panics. Only then can the
+//!    connection return to its pool. If the server does not confirm the release, the session is killed and the pool
+//!    closes the connection.
 //!
-//! `Ok` means that nobody else held the lock until the end. If that is not certain, the error is [`Lost`](NamedLockError::Lost).
+//! `Ok` means that nobody else held the lock until the end. If that is not certain, the error is
+//! [`Lost`](NamedLockError::Lost).
 //!
-//! For a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction). If your functions take an enum or a
-//! struct around the connection, use [`NamedLock::run_within`].
+//! For a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction). If your functions
+//! take an enum or a struct around the connection, use [`NamedLock::run_within`].
 //!
 //! # Migrations
 //!
-//! Of the processes that start together, one migrates and the others wait. This needs the feature `migrations`; see [the guide](docs::migrations).
+//! Of the processes that start together, one migrates and the others wait. This needs the feature `migrations`; see
+//! [the guide](docs::migrations).
 //!
 //! ```no_run
 //! # #[cfg(feature = "migrations")] mod example {
@@ -54,7 +57,8 @@
 //!
 //! # A job
 //!
-//! Call this every few minutes on every machine. One of them runs the closure each day, and a failed run is retried; see [the guide](docs::jobs).
+//! Call this every few minutes on every machine. One of them runs the closure each day, and a failed run is retried;
+//! see [the guide](docs::jobs).
 //!
 //! ```rust,no_run
 //! use std::time::Duration;
@@ -71,7 +75,8 @@
 //! }
 //! ```
 //!
-//! Pass it `&mut pool.get()?`. A parameter `&mut MysqlConnection` would hide the pool, which would then keep a read-only connection after a failover.
+//! Pass it `&mut pool.get()?`. A parameter `&mut MysqlConnection` would hide the pool, which would then keep a
+//! read-only connection after a failover.
 //!
 //! # The rest
 //!
@@ -95,17 +100,18 @@
 //!
 //! On by default:
 //!
-//! * `blocking`: sections on Diesel's blocking connections, also on those of `r2d2`. Without it and `async`, there are only names
-//!   and errors.
-//! * `job`, `fence`, `operator`: the modules of these names, and with `async` those of the same names in `nonblocking`. They need
-//!   `blocking` or `async`.
+//! * `blocking`: sections on Diesel's blocking connections, also on those of `r2d2`. Without it and `async`, there are
+//!   only names and errors.
+//! * `job`, `fence`, `operator`: the modules of these names, and with `async` those of the same names in `nonblocking`.
+//!   They need `blocking` or `async`.
 //!
 //! Not on by default:
 //!
-//! * `async`: module `nonblocking`, the same sections on the connections of `diesel-async`. With `default-features = false` and this
-//!   feature, neither a C library nor `r2d2` is linked. `bb8` and `deadpool` include it, and add guards and queues on those pools.
-//! * `mariadb`: everything also on `MariadbConnection` and `AsyncMariadbConnection`, with Diesel 2.4 or later. A `MysqlConnection` to a
-//!   MariaDB server does not need it.
+//! * `async`: module `nonblocking`, the same sections on the connections of `diesel-async`. With
+//!   `default-features = false` and this feature, neither a C library nor `r2d2` is linked. `bb8` and `deadpool`
+//!   include it, and add guards and queues on those pools.
+//! * `mariadb`: everything also on `MariadbConnection` and `AsyncMariadbConnection`, with Diesel 2.4 or later. A
+//!   `MysqlConnection` to a MariaDB server does not need it.
 //! * `migrations`: module `migration`, which runs Diesel's migrations in one process at a time, and `MIGRATIONS`, which
 //!   make this crate's own tables. It brings `diesel_migrations`.
 //! * `quorum`: module `quorum`, one lock over a majority of servers.

@@ -1,7 +1,7 @@
 //! Named locks on the connections of `diesel-async`. Feature `async`; links no C library.
 //!
-//! [`NamedLockExt`] and [`NamedLock`] have the methods of their blocking namesakes, with the same meaning, options and errors. Import
-//! them from here instead.
+//! [`NamedLockExt`] and [`NamedLock`] have the methods of their blocking namesakes, with the same meaning, options and
+//! errors. Import them from here instead.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -74,7 +74,8 @@ pub mod permits {
 }
 
 pub mod leadership {
-    //! Leader election on async connections. [`leadership`](crate::leadership) says what it promises and what not, and has the same names.
+    //! Leader election on async connections. [`leadership`](crate::leadership) says what it promises and what not, and
+    //! has the same names.
     //!
     //! ```no_run
     //! use std::time::Duration;
@@ -97,7 +98,8 @@ pub mod leadership {
     //! # }
     //! ```
     //!
-    //! A leadership that is dropped closes its connection. Within milliseconds, the server notices, and the next candidate leads.
+    //! A leadership that is dropped closes its connection. Within milliseconds, the server notices, and the next
+    //! candidate leads.
 
     pub use crate::leadership::{
         CampaignError, StepDown,

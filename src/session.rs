@@ -19,8 +19,8 @@ impl ConnectionId {
         Self(id)
     }
 
-    /// Reads a result of `CONNECTION_ID()` or `IS_USED_LOCK`. MariaDB sends an unsigned 32-bit number, which Diesel before 2.3.13 takes
-    /// for a signed one. So an id from 2³¹ on arrives with all its upper bits set.
+    /// Reads a result of `CONNECTION_ID()` or `IS_USED_LOCK`. MariaDB sends an unsigned 32-bit number, which Diesel
+    /// before 2.3.13 takes for a signed one. So an id from 2³¹ on arrives with all its upper bits set.
     pub(crate) fn from_column(id: u64) -> Self {
         Self(if id >> 32 == u64::from(u32::MAX) { id & u64::from(u32::MAX) } else { id })
     }
@@ -58,12 +58,13 @@ impl fmt::Display for ConnectionId {
 
 /// A limit for the time that the server waits for a silent client before it kills the session and frees its locks.
 ///
-/// A host that loses its power or its network does not close its connections. For the server, such a connection is idle, and keeps its
-/// locks for `wait_timeout`: 8 hours by default. An idle limit shortens those timeouts of the session that are longer: `wait_timeout`
-/// between two statements, `net_read_timeout` and `net_write_timeout` in the middle of one (server manual, "Server System Variables").
+/// A host that loses its power or its network does not close its connections. For the server, such a connection is
+/// idle, and keeps its locks for `wait_timeout`: 8 hours by default. An idle limit shortens those timeouts of the
+/// session that are longer: `wait_timeout` between two statements, `net_read_timeout` and `net_write_timeout` in the
+/// middle of one (server manual, "Server System Variables").
 ///
-/// [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) sets it for one section. As an r2d2 customizer, it applies to every
-/// connection of a pool:
+/// [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) sets it for one section. As an r2d2 customizer, it applies
+/// to every connection of a pool:
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -81,21 +82,22 @@ impl fmt::Display for ConnectionId {
 /// # }
 /// ```
 ///
-/// Costs four round trips for each new connection. The server also kills the pool's own idle connections after the limit. With an
-/// `idle_timeout` well below it, the pool replaces them first (it checks every 30 seconds). Otherwise its test at check-out finds them.
+/// Costs four round trips for each new connection. The server also kills the pool's own idle connections after the
+/// limit. With an `idle_timeout` well below it, the pool replaces them first (it checks every 30 seconds). Otherwise
+/// its test at check-out finds them.
 ///
 /// # What it does to long closures
 ///
 /// **A closure that does not touch its connection for as long as the limit loses its lock.** The section then returns
-/// [`Lost`](crate::NamedLockError::Lost). Compute in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with an interval of a
-/// third of the limit or less.
+/// [`Lost`](crate::NamedLockError::Lost). Compute in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with
+/// an interval of a third of the limit or less.
 ///
 /// # What it does not promise
 ///
-/// * The time counts from the end of the statement that the server runs. A host that vanishes during a statement of an hour keeps its
-///   locks for this hour plus the limit.
-/// * The server does not notice that a host has vanished while its session waits for a lock. The session is granted the lock, and keeps
-///   it for the limit.
+/// * The time counts from the end of the statement that the server runs. A host that vanishes during a statement of an
+///   hour keeps its locks for this hour plus the limit.
+/// * The server does not notice that a host has vanished while its session waits for a lock. The session is granted the
+///   lock, and keeps it for the limit.
 /// * A proxy that has its own connection to the server decides itself when to close that connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct IdleLimit {
@@ -115,8 +117,8 @@ pub struct IdleLimit {
 pub struct InvalidIdleLimit(Duration);
 
 impl IdleLimit {
-    /// Creates a limit of 1 second to 365 days. Servers count whole seconds. A fraction is cut off, so that the session does not live
-    /// longer than the limit.
+    /// Creates a limit of 1 second to 365 days. Servers count whole seconds. A fraction is cut off, so that the session
+    /// does not live longer than the limit.
     ///
     /// # Errors
     ///
@@ -134,8 +136,9 @@ impl IdleLimit {
 
 /// A session that holds a lock or waits for it, as the server described it at one moment.
 ///
-/// The connection id is always there. The rest comes from the server's process list, which shows the sessions of other users only to
-/// accounts with the `PROCESS` privilege (MySQL manual, "Accessing the Process List"). Without that privilege, it is `None`.
+/// The connection id is always there. The rest comes from the server's process list, which shows the sessions of other
+/// users only to accounts with the `PROCESS` privilege (MySQL manual, "Accessing the Process List"). Without that
+/// privilege, it is `None`.
 ///
 /// ```
 /// use diesel_named_lock::NamedLockError;

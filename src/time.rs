@@ -81,8 +81,8 @@ impl Backoff {
         Self { next: FIRST, longest: longest.max(FIRST) }
     }
 
-    /// Returns the next pause. Each is twice as long as the one before, and shortened by up to a half at random, so that not all come
-    /// at once when a server is back.
+    /// Returns the next pause. Each is twice as long as the one before, and shortened by up to a half at random, so
+    /// that not all come at once when a server is back.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = self.next;
         self.next = (2 * pause).min(self.longest);

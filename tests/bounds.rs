@@ -1,4 +1,5 @@
-//! Generic code that names no backend keeps its meaning. Built here with the feature `mariadb`, and by the recipes without it, on Diesel 2.3.
+//! Generic code that names no backend keeps its meaning. Built here with the feature `mariadb`, and by the recipes
+//! without it, on Diesel 2.3.
 
 use diesel::{
     dsl::sql,

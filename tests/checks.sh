@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end. That fails
-# the run only if the tool guards a promise: the oldest Rust, and cargo-semver-checks.
+# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end. That
+# fails the run only if the tool guards a promise: the oldest Rust, and cargo-semver-checks.
 
 # The last release, with which this code must be compatible.
 baseline=e052714
@@ -86,8 +86,8 @@ links_no_c_library() {
     cargo build --quiet --package async-only && ! ldd target/debug/async-only | grep -iE 'maria|mysql'
 }
 
-# Checks what those get who depend on the crate: the package, also with the oldest dependencies that it admits, licences,
-# known vulnerabilities, and whether a new version breaks the last one.
+# Checks what those get who depend on the crate: the package, also with the oldest dependencies that it admits,
+# licences, known vulnerabilities, and whether a new version breaks the last one.
 check_package() {
     package=$(mktemp -d)
     step "the package" unpack_package
@@ -110,9 +110,9 @@ package_with_oldest_rust() (
     unpack_package && use_rust "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" && check_unpacked oldest-rust
 )
 
-# Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing is
-# compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and futures-core are
-# raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0.
+# Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing
+# is compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and
+# futures-core are raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0.
 package_with_oldest_dependencies() {
     sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
     (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies
@@ -140,7 +140,8 @@ check_compatibility() {
     cargo semver-checks --package diesel-named-lock --all-features --baseline-rev "$baseline" --release-type minor
 }
 
-# A new user gets the newest dependencies, and a release of tokio can change what the compiler must prove about a future.
+# A new user gets the newest dependencies, and a release of tokio can change what the compiler must prove about a
+# future.
 test_newest_dependencies() {
     local server newest=$target/newest feature_options=(--features bb8,deadpool,migrations)
     local packages=(--manifest-path "$newest/clone/Cargo.toml" --target-dir "$newest")

@@ -1,4 +1,5 @@
-//! What the documentation says of itself is so: where its links lead, the programs that it shows, the examples that it lists.
+//! What the documentation says of itself is so: where its links lead, the programs that it shows, the examples that it
+//! lists.
 
 use std::{
     fs,

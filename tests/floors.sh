@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The library with the oldest dependencies that it admits, in copies of the applications of tests/compat/floors. They get the crate
-# from the last commit. To be sourced by tests/run.
+# The library with the oldest dependencies that it admits, in copies of the applications of tests/compat/floors. They
+# get the crate from the last commit. To be sourced by tests/run.
 
 test_floors() {
     local server floors=$target/floors shop_suites=(behaviour fence job migration operator) async_suites=(nonblocking job migration)

@@ -156,8 +156,8 @@ use_rust() {
     [[ $(rustc --version) == "rustc $1."* ]] || fail "missing: Rust $1. Neither rustup nor micromamba can install it"
 }
 
-# Puts the program $1 on PATH. Further arguments are for `cargo install`, if its crate has another name. Building one takes
-# minutes, so it is kept in the user's cache, for all clones.
+# Puts the program $1 on PATH. Further arguments are for `cargo install`, if its crate has another name. Building one
+# takes minutes, so it is kept in the user's cache, for all clones.
 need_tool() {
     local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/$1
     PATH=$folder/bin:$PATH
@@ -202,8 +202,8 @@ fetch_mysql() (
     unpack "$1"
 )
 
-# The same for a release of MariaDB, $1, and folder $2, with its client library. The core package has no plugins, and the
-# full one needs Perl and much else for what it doesn't do here: so that one is downloaded alone.
+# The same for a release of MariaDB, $1, and folder $2, with its client library. The core package has no plugins, and
+# the full one needs Perl and much else for what it doesn't do here: so that one is downloaded alone.
 fetch_mariadb_release() (
     prepare_download "$2"
     case $1 in
@@ -218,8 +218,8 @@ fetch_mariadb_release() (
     unpack "$2"
 )
 
-# Sets `work`, an empty folder beside folder $1, and `apt`: options that make apt-get download into it, while the system's
-# own packages and package lists stay as they are. To be called in a subshell, whose end removes `work`.
+# Sets `work`, an empty folder beside folder $1, and `apt`: options that make apt-get download into it, while the
+# system's own packages and package lists stay as they are. To be called in a subshell, whose end removes `work`.
 prepare_download() {
     has apt-get || fail "without apt-get the server must come from you: put its programs on PATH"
     mkdir -p "$(dirname "$1")" && work=$(mktemp -d "$1.XXXXXX") || exit 1
@@ -390,7 +390,8 @@ block() {
         END { exit !found }' "${CLONE:-.}/$1"
 }
 
-# Starts the server $1, and sets `url` to its URL over TCP. It ends with its standard input, and so with the calling subshell.
+# Starts the server $1, and sets `url` to its URL over TCP. It ends with its standard input, and so with the calling
+# subshell.
 start_server() {
     coproc "$target/debug/test-server" "$1"
     for _ in 1 2 3; do read -r url <&"${COPROC[0]}"; done

@@ -13,15 +13,16 @@ feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit)
 slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 
-# With --ci, each other axis runs only what can differ on it. --release runs the rest, too.
-# Another server release may reject our SQL, or wait, fail and list locks differently. These modules send each feature's statements. The
-# others test what the client does with the results.
+# With --ci, each other axis runs only what can differ on it. --release runs the rest, too. Another server release may
+# reject our SQL, or wait, fail and list locks differently. These modules send each feature's statements. The others
+# test what the client does with the results.
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::" "cli outages::" "fence tokens:: checks::"
     "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
 )
-# A backend binds values, reads rows and maps errors, in both drivers. Jobs add times, and migrations have functions of their own for it.
+# A backend binds values, reads rows and maps errors, in both drivers. Jobs add times, and migrations have functions of
+# their own for it.
 ci_backend_suites=(behaviour nonblocking job migration)
 # A client library differs in what follows a failed or interrupted statement, and in batches.
 ci_client_suites=(behaviour migration)

@@ -1,8 +1,8 @@
 //! Money moves to and fro between two accounts. Without a lock some of it is gone afterwards; with it, none.
 //!
 //! Four threads read both balances, compute in Rust, and write both back: code that is right as long as it is alone.
-//! Without the lock they all read before any of them writes, made certain here by a barrier. With it, each is given ample
-//! time to be disturbed, and nobody can.
+//! Without the lock they all read before any of them writes, made certain here by a barrier. With it, each is given
+//! ample time to be disturbed, and nobody can.
 //!
 //! `examples/run critical_section` runs it on a private server, started for it; with `DATABASE_URL` set, on that one.
 

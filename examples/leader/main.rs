@@ -2,8 +2,8 @@
 //!
 //! Each write is checked against the leader's term, so that one that comes too late is refused.
 //!
-//! `examples/run leader` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one, in a
-//! database of its own, which it drops at the end.
+//! `examples/run leader` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one, in
+//! a database of its own, which it drops at the end.
 
 use std::{env, error::Error, io, sync::mpsc, thread, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Six processes of an application start at the same moment on an empty database, and each wants to migrate it: once with
-//! Diesel's own method, once with the one that locks.
+//! Six processes of an application start at the same moment on an empty database, and each wants to migrate it: once
+//! with Diesel's own method, once with the one that locks.
 //!
 //! `examples/run migration_guard` runs it on a private server, started for it; with `DATABASE_URL` set, on that one.
 
@@ -30,7 +30,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What each process of the application does. A migration may leave its settings in the session, so this is the connection's last use.
+/// What each process of the application does. A migration may leave its settings in the session, so this is the
+/// connection's last use.
 fn migrate(mode: &str, start: Duration) -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     thread::sleep(start.saturating_sub(now()?));

@@ -1,9 +1,11 @@
-//! Three hosts ask for a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all hosts are down.
+//! Three hosts ask for a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all
+//! hosts are down.
 //!
-//! `job` and `tick` are the application. The rest plays cron, and lets the days pass by setting the clock of each session.
+//! `job` and `tick` are the application. The rest plays cron, and lets the days pass by setting the clock of each
+//! session.
 //!
-//! `examples/run singleton_job` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one,
-//! in a database of its own, which it drops at the end.
+//! `examples/run singleton_job` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that
+//! one, in a database of its own, which it drops at the end.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,7 +1,7 @@
 //! A web service that sells from one stock, in two processes, while a third of its clients hang up: by a named lock.
 //!
-//! A request reads the stock and writes it back, one less, with a sale. That is the classic race, and the classic leak: a handler's
-//! future is dropped if its client hangs up. `service.rs` is the application.
+//! A request reads the stock and writes it back, one less, with a sale. That is the classic race, and the classic leak:
+//! a handler's future is dropped if its client hangs up. `service.rs` is the application.
 //!
 //! `examples/run web` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one.
 

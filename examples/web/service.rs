@@ -41,7 +41,8 @@ async fn sell(State(locks): State<Locks>) -> Result<String, StatusCode> {
 /// Must not run twice at once.
 async fn sell_one(conn: &mut impl NamedLockConnection) -> Result<i32, NamedLockError> {
     let amount: i32 = stock::table.select(stock::amount).first(conn).await?;
-    // This stands for a computation. A payment would need `tokio::spawn`, because a hang-up drops this future: see docs/async.md.
+    // This stands for a computation. A payment would need `tokio::spawn`, because a hang-up drops this future: see
+    // docs/async.md.
     sleep(Duration::from_millis(2)).await;
     let left = amount - 1;
     diesel::update(stock::table).set(stock::amount.eq(left)).execute(conn).await?;

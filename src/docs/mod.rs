@@ -1,6 +1,7 @@
 //! The guides, which are the pages of the repository's folder `docs`. Their code is compiled by the doc tests.
 //!
-// A page links to other pages by their files. `links.md` comes first and points the same labels to modules: the first definition counts.
+// A page links to other pages by their files. `links.md` comes first and points the same labels to modules: the first
+// definition counts.
 #![doc = include_str!("links.md")]
 #![doc = include_str!("../../docs/methods.md")]
 

@@ -83,7 +83,8 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 
     async fn kill_own(conn: &mut C) -> bool {
         if Self::execute(conn, KillOwn).await.is_err() {
-            // The server may prepare no more statements (`max_prepared_stmt_count`). If the session was killed, this fails at once.
+            // The server may prepare no more statements (`max_prepared_stmt_count`). If the session was killed, this
+            // fails at once.
             let _ = conn.batch_execute(&kill_own());
         }
         true

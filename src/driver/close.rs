@@ -1,7 +1,7 @@
 //! Closes an async connection that is only borrowed, in any state and without waiting.
 //!
-//! diesel-async has no function for that. But mysql_async closes its socket, before any I/O, if a prepared statement is executed without its
-//! parameters. So a section remembers the first statement that it prepares.
+//! diesel-async has no function for that. But mysql_async closes its socket, before any I/O, if a prepared statement is
+//! executed without its parameters. So a section remembers the first statement that it prepares.
 
 use std::{
     any::TypeId,
@@ -41,8 +41,8 @@ pub(crate) trait Handle {
     /// Closes the socket, if a remembered query is prepared.
     fn close_socket(&mut self) {}
 
-    /// Closes the connection. If nothing is prepared, this can only ask the server to kill the session. That can't be sent while rows
-    /// arrive, and is not read while the session waits for a lock.
+    /// Closes the connection. If nothing is prepared, this can only ask the server to kill the session. That can't be
+    /// sent while rows arrive, and is not read while the session waits for a lock.
     fn hang_up(&mut self) {
         self.close_socket();
         let _ = poll_once(unconstrained(self.conn().batch_execute(&kill_own())));
@@ -130,9 +130,11 @@ impl<Q: QueryId> QueryId for WithoutValues<Q> {
     const HAS_STATIC_QUERY_ID: bool = true;
 }
 
-/// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect outside a runtime.
+/// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect
+/// outside a runtime.
 ///
-/// A waiting session notices a closed socket only if no unread byte precedes the end, not even the closing alert of TLS.
+/// A waiting session notices a closed socket only if no unread byte precedes the end, not even the closing alert of
+/// TLS.
 fn block_socket_io() {
     const MORE_THAN_THE_BUDGET: usize = 1024;
     (0..MORE_THAN_THE_BUDGET).find(|_| poll_once(consume_budget()).is_pending());

@@ -1,6 +1,7 @@
 //! Lets the statements of a holder outlast a stall of the network, since the server keeps its locks for the idle limit.
 //!
-//! A closure gets the bare connection, which has no room for a setting of this crate. So the limit is local to the holder's future.
+//! A closure gets the bare connection, which has no room for a setting of this crate. So the limit is local to the
+//! holder's future.
 
 use std::{pin::Pin, ptr, time::Duration};
 
@@ -44,7 +45,8 @@ pub(crate) fn idle_limit<C: AnyConnection>(conn: &mut C) -> Option<Duration> {
     scope.limit.filter(|_| scope.address == address(conn))
 }
 
-/// Returns how long a response may take. The last third of an idle limit is left for the time between two pings, and for stopping the work.
+/// Returns how long a response may take. The last third of an idle limit is left for the time between two pings, and
+/// for stopping the work.
 pub(super) fn response_limit<C: AnyConnection>(conn: &mut C) -> Duration {
     // A connection that is marked broken may be out of sync, and then no response is worth waiting for.
     let limit = idle_limit(conn).filter(|_| status::depth(conn).is_ok());

@@ -1,7 +1,8 @@
 //! What the type of a connection reveals about its pool and its driver.
 //!
-//! Diesel's traits tell neither, and the types can't be named here without linking their client libraries. So this reads the names of the types.
-//! Rust does not guarantee their format, but a name that is not recognised only makes a recovery slower.
+//! Diesel's traits tell neither, and the types can't be named here without linking their client libraries. So this
+//! reads the names of the types. Rust does not guarantee their format, but a name that is not recognised only makes a
+//! recovery slower.
 
 use std::any::type_name;
 

@@ -35,8 +35,8 @@ pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The operations that the protocol needs on a connection of type `C`.
 ///
-/// The implementing types are empty, and the connection is an argument: a driver that borrowed the connection would make the
-/// futures of async callers not `Send` (rust-lang/rust#100013).
+/// The implementing types are empty, and the connection is an argument: a driver that borrowed the connection would
+/// make the futures of async callers not `Send` (rust-lang/rust#100013).
 pub(crate) trait Driver<C> {
     /// Whether a statement can be cancelled, or abandoned after a time limit.
     const IS_ASYNC: bool = false;
@@ -74,8 +74,8 @@ pub(crate) trait Driver<C> {
     /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
     async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize>;
 
-    /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read. libmysqlclient would otherwise
-    /// return the same error for ever.
+    /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read.
+    /// libmysqlclient would otherwise return the same error for ever.
     fn clear_cache(_conn: &mut C) {}
 
     /// Clears the cache if a statement has failed since the last section, and watches for failures from now on.
@@ -84,8 +84,8 @@ pub(crate) trait Driver<C> {
     /// Executes text, for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;
 
-    /// Kills the session of this connection. An error means nothing, because the session may die before its response. Returns `false` if the
-    /// server is silent.
+    /// Kills the session of this connection. An error means nothing, because the session may die before its response.
+    /// Returns `false` if the server is silent.
     async fn kill_own(conn: &mut C) -> bool;
 
     /// Rolls back the innermost of the open transactions and savepoints, once.
@@ -93,7 +93,8 @@ pub(crate) trait Driver<C> {
 
     async fn pause(time: Duration);
 
-    /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not count.
+    /// Returns how many transactions and savepoints are open, as far as Diesel knows. A test transaction does not
+    /// count.
     ///
     /// # Errors
     ///

@@ -33,7 +33,8 @@ use crate::statement::{
     session::{KillOwn, Ping, kill_own},
 };
 
-/// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never will.
+/// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never
+/// will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
 /// The futures of an async driver wait. A dropped future leaves its connection [out of sync](OutOfSync).
@@ -68,8 +69,8 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
-    /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two statements of one future.
-    /// So if a ping right before the query is in sync, the query is, too.
+    /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two
+    /// statements of one future. So if a ping right before the query is in sync, the query is, too.
     async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
@@ -142,7 +143,8 @@ fn mark_if_out_of_sync<C: AnyConnection>(conn: &mut C, error: &Error) {
     }
 }
 
-/// Returns a number that no query of this process has had. It is too large for an `i32`, so a pool can't take it for the result of its `SELECT 1`.
+/// Returns a number that no query of this process has had. It is too large for an `i32`, so a pool can't take it for
+/// the result of its `SELECT 1`.
 fn next_nonce() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1 << 48);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -165,8 +167,8 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
     Ok((DB::read::<Unsigned<BigInt>, _>(&row.partial_row(0..1))?, DB::read(&row.partial_row(1..row.field_count()))?))
 }
 
-/// Awaits the response to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a process that was suspended
-/// still gets the second, to read a response that has arrived.
+/// Awaits the response to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a
+/// process that was suspended still gets the second, to read a response that has arrived.
 async fn in_time<T>(wait: Duration, limit: Duration, response: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
     const LAST: Duration = Duration::from_secs(1);
     let mut response = pin!(response);

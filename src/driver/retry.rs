@@ -55,7 +55,8 @@ pub(crate) enum RetryOn {
     QueryKilled,
     /// The error number could not be read: that query was interrupted too, or the connection is gone.
     UnreadableError,
-    /// The session keeps no record of errors. Not for a statement that needs its transaction, which a deadlock may have ended.
+    /// The session keeps no record of errors. Not for a statement that needs its transaction, which a deadlock may have
+    /// ended.
     UnknownError,
     /// The server rolled back the transaction. Only for a statement that is alone in its transaction.
     Rollback,
@@ -88,7 +89,8 @@ impl RetryOn {
     }
 }
 
-/// The server may be a demoted primary, so a pool should connect again. A plain connection stays usable, since nothing would replace it.
+/// The server may be a demoted primary, so a pool should connect again. A plain connection stays usable, since nothing
+/// would replace it.
 async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     match Pooling::of::<C>() {
         Pooling::Plain => {}
@@ -137,8 +139,8 @@ type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
 
 /// Returns the pauses between the attempts at one statement: 20 attempts within about 20 ms.
 ///
-/// `KILL QUERY` may interrupt several statements in a row, and attempts without a pause are over within 3 ms. A closed connection
-/// also costs these 20 ms, because Diesel does not tell the two apart.
+/// `KILL QUERY` may interrupt several statements in a row, and attempts without a pause are over within 3 ms. A closed
+/// connection also costs these 20 ms, because Diesel does not tell the two apart.
 pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
     const AT_ONCE: u32 = 3;
@@ -185,7 +187,8 @@ impl Failed {
             || self.number.is_some_and(|number| number == LOCK_WAIT_TIMEOUT || READ_ONLY.contains(&number))
     }
 
-    /// Denied access counts, because a server does not tell whether a table exists to an account without any privilege on it.
+    /// Denied access counts, because a server does not tell whether a table exists to an account without any privilege
+    /// on it.
     pub(crate) fn is_no_table(&self) -> bool {
         matches!(self.number, Some(NO_DATABASE | TABLE_ACCESS_DENIED | NO_SUCH_TABLE))
     }

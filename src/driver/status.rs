@@ -15,7 +15,8 @@ use crate::statement::backend::NamedLockBackend;
 
 /// A Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
 ///
-/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that accept any of them:
+/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that
+/// accept any of them:
 ///
 /// ```
 /// use std::time::Duration;
@@ -27,8 +28,8 @@ use crate::statement::backend::NamedLockBackend;
 /// }
 /// ```
 ///
-/// It implies the backend `Mysql`, so such a function can send its own queries. For `MariadbConnection`, write `NamedLockConnection<Mariadb>`,
-/// and for both, [`AnyConnection`].
+/// It implies the backend `Mysql`, so such a function can send its own queries. For `MariadbConnection`, write
+/// `NamedLockConnection<Mariadb>`, and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",

@@ -1,6 +1,7 @@
 //! Ends a transaction that Diesel does not know: begun by raw SQL, or by any statement if autocommit is off.
 //!
-//! Has no effect if there is none. `completion_type` is overridden: it could begin another transaction, or end the session.
+//! Has no effect if there is none. `completion_type` is overridden: it could begin another transaction, or end the
+//! session.
 
 use diesel::{
     query_builder::{AstPass, QueryFragment, QueryId},
@@ -33,7 +34,8 @@ pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// Commits before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a dead async connection.
+/// Commits before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a
+/// dead async connection.
 pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     if D::is_in_test_transaction(conn) {
         return Ok(());

@@ -6,8 +6,8 @@ use super::NamedLockError;
 
 /// The error of a lock that could not be acquired or released, with the connection.
 ///
-/// If it is dropped, so is the connection. `?` turns it into a [`NamedLockError`] or a `Box<dyn Error>`. For any other error
-/// type, use `.map_err(NamedLockError::from)?`.
+/// If it is dropped, so is the connection. `?` turns it into a [`NamedLockError`] or a `Box<dyn Error>`. For any other
+/// error type, use `.map_err(NamedLockError::from)?`.
 pub struct GuardError<C> {
     /// The connection. It is healthy, or marked broken so that a pool closes it.
     pub conn: C,
@@ -41,8 +41,9 @@ impl<C> Error for GuardError<C> {
 
 /// The error of a guard that can't be kept alive, with the guard.
 ///
-/// If it is dropped, so is the guard, which releases the lock. `?` turns it into a `Box<dyn Error>`. For an error type that must be `Send` and
-/// `Sync`, such as `anyhow::Error`, write `.map_err(|failed| anyhow!("{failed}"))?`: the guard's connection is not `Sync`.
+/// If it is dropped, so is the guard, which releases the lock. `?` turns it into a `Box<dyn Error>`. For an error type
+/// that must be `Send` and `Sync`, such as `anyhow::Error`, write `.map_err(|failed| anyhow!("{failed}"))?`: the
+/// guard's connection is not `Sync`.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepAliveError<G> {
     /// The interval is zero, or so long that the server would kill the session for being idle.

@@ -48,7 +48,8 @@ pub enum NamedLockError {
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
 
-    /// The section's [idle limit](crate::NamedLock::idle_limit) is shorter than a second or longer than 365 days. No I/O took place.
+    /// The section's [idle limit](crate::NamedLock::idle_limit) is shorter than a second or longer than 365 days. No
+    /// I/O took place.
     #[error(transparent)]
     InvalidIdleLimit(#[from] InvalidIdleLimit),
 
@@ -58,8 +59,8 @@ pub enum NamedLockError {
 
     /// The lock was not free in time. The closure has not run, and nothing is held.
     ///
-    /// The message shows the beginning of the statement that the holder runs, if this account may see it. Keep that in mind if people
-    /// who must not see the data can read your logs.
+    /// The message shows the beginning of the statement that the holder runs, if this account may see it. Keep that in
+    /// mind if people who must not see the data can read your logs.
     #[error(
         "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer",
         time_breakdown(*.waited, *.in_queue, *.in_checkout),
@@ -77,14 +78,14 @@ pub enum NamedLockError {
         /// The part of `waited` that was spent waiting for a connection of the pool. Zero without a
         /// [`NamedLockPool`](crate::pool::NamedLockPool).
         in_checkout: Duration,
-        /// The session that held the lock right after the timeout, as far as the server shows it. `None` if the lock was free
-        /// again. If the time was up behind other threads of this process, the server was not queried: then it is the connection id of
-        /// the section that holds the lock, or `None` if that section waits, too.
+        /// The session that held the lock right after the timeout, as far as the server shows it. `None` if the lock
+        /// was free again. If the time was up behind other threads of this process, the server was not queried: then it
+        /// is the connection id of the section that holds the lock, or `None` if that section waits, too.
         holder: Option<Box<SessionInfo>>,
     },
 
-    /// The pool of a [`NamedLockPool`](crate::pool::NamedLockPool) gave no connection in time, so the lock was not requested. The
-    /// closure has not run, and nothing is held.
+    /// The pool of a [`NamedLockPool`](crate::pool::NamedLockPool) gave no connection in time, so the lock was not
+    /// requested. The closure has not run, and nothing is held.
     #[error(
         "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; if the server is up, \
          make the pool larger, or hold its connections for less time",
@@ -103,8 +104,9 @@ pub enum NamedLockError {
         r#source: Box<dyn Error + Send + Sync>,
     },
 
-    /// The session's `pseudo_thread_id` is set. So `CONNECTION_ID()` is not the session's true number, and a section can't tell its
-    /// own lock from that of another session. The closure has not run, and what was acquired was released again.
+    /// The session's `pseudo_thread_id` is set. So `CONNECTION_ID()` is not the session's true number, and a section
+    /// can't tell its own lock from that of another session. The closure has not run, and what was acquired was
+    /// released again.
     #[error(
         "named lock `{name}` can't be used on connection {connection_id}: its `pseudo_thread_id` is {pseudo_thread_id}; \
          run `SET pseudo_thread_id = {connection_id}` first"
@@ -119,15 +121,15 @@ pub enum NamedLockError {
         pseudo_thread_id: ConnectionId,
     },
 
-    /// This session already holds the lock: by an outer section, or by a `GET_LOCK` by hand that was never released. With a
-    /// [`NamedLockPool`](crate::pool::NamedLockPool): this thread already holds the lock or waits for it.
+    /// This session already holds the lock: by an outer section, or by a `GET_LOCK` by hand that was never released.
+    /// With a [`NamedLockPool`](crate::pool::NamedLockPool): this thread already holds the lock or waits for it.
     #[error("{}", already_held(.name, *.connection_id))]
     #[non_exhaustive]
     AlreadyHeld {
         /// The lock.
         name: LockName,
-        /// The session that holds the lock: the caller's own. `None` if the thread's outer section has the lock or waits for
-        /// it.
+        /// The session that holds the lock: the caller's own. `None` if the thread's outer section has the lock or
+        /// waits for it.
         connection_id: Option<ConnectionId>,
     },
 
@@ -135,10 +137,11 @@ pub enum NamedLockError {
     ///
     /// A [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not already hold it.
     ///
-    /// Taking the lock on a second connection silences this error, but still loses updates: the transaction's snapshot is just as old, and it
-    /// commits after the release.
+    /// Taking the lock on a second connection silences this error, but still loses updates: the transaction's snapshot
+    /// is just as old, and it commits after the release.
     ///
-    /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections [can be tested](crate::docs::testing).
+    /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections [can be
+    /// tested](crate::docs::testing).
     #[error(
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
          than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
@@ -155,9 +158,9 @@ pub enum NamedLockError {
 
     /// The closure succeeded, but left a transaction open. It was rolled back before the lock was released.
     ///
-    /// Also returned if the closure succeeded although the `ROLLBACK` of its own transaction had failed, for example because of a
-    /// `KILL QUERY`. What was open was rolled back. Diesel begins no more transactions on such a connection: drop it. A
-    /// pool closes it at check-in.
+    /// Also returned if the closure succeeded although the `ROLLBACK` of its own transaction had failed, for example
+    /// because of a `KILL QUERY`. What was open was rolled back. Diesel begins no more transactions on such a
+    /// connection: drop it. A pool closes it at check-in.
     #[error("{}", left_open(.name, *.depth))]
     #[non_exhaustive]
     TransactionLeftOpen {
@@ -169,8 +172,9 @@ pub enum NamedLockError {
     },
 
     /// Sessions deadlocked on named locks, and the server chose this one to fail. If two begin to wait at the same
-    /// moment, it may choose both. With a [`NamedLockPool`](crate::pool::NamedLockPool): threads in the queue wait for each other. The
-    /// closure has not run, and this section holds nothing. Retry only after the outer section has released its lock.
+    /// moment, it may choose both. With a [`NamedLockPool`](crate::pool::NamedLockPool): threads in the queue wait for
+    /// each other. The closure has not run, and this section holds nothing. Retry only after the outer section has
+    /// released its lock.
     #[error("waiting for named lock `{name}` would be a deadlock: acquire locks together, with `NamedLock::all_of`")]
     #[non_exhaustive]
     Deadlock {
@@ -180,9 +184,9 @@ pub enum NamedLockError {
         source: Option<Diesel>,
     },
 
-    /// The wait was interrupted: by `KILL QUERY`, or by a statement time limit of this session that is shorter than the timeout
-    /// (MariaDB's `max_statement_time`; MySQL's `max_execution_time` interrupts no wait). The closure has not run, and nothing is
-    /// held.
+    /// The wait was interrupted: by `KILL QUERY`, or by a statement time limit of this session that is shorter than the
+    /// timeout (MariaDB's `max_statement_time`; MySQL's `max_execution_time` interrupts no wait). The closure has not
+    /// run, and nothing is held.
     #[error(
         "waiting for named lock `{name}` was interrupted after {waited:.3?}, by `KILL QUERY` or a statement time \
          limit (MariaDB's `max_statement_time`): try again"
@@ -197,16 +201,17 @@ pub enum NamedLockError {
         source: Option<Diesel>,
     },
 
-    /// The closure has run, but at its end the server did not confirm that this session still held the lock. Another session may
-    /// have held the lock while the closure ran. This session no longer holds it. If the session had to be killed, it holds the lock
-    /// until the server has cleaned up, which takes some milliseconds.
+    /// The closure has run, but at its end the server did not confirm that this session still held the lock. Another
+    /// session may have held the lock while the closure ran. This session no longer holds it. If the session had to be
+    /// killed, it holds the lock until the server has cleaned up, which takes some milliseconds.
     ///
     /// Two exceptions:
     ///
-    /// * The closure replaced the connection by a dead one, whose id can't be queried. The session that it replaced holds the lock until
-    ///   that connection is dropped.
-    /// * With libmysqlclient, the closure called a stored procedure that returns rows by `execute`. No statement reaches the server after
-    ///   that, not even a `KILL`. The session holds the lock until its connection is dropped, which a pool does at once.
+    /// * The closure replaced the connection by a dead one, whose id can't be queried. The session that it replaced
+    ///   holds the lock until that connection is dropped.
+    /// * With libmysqlclient, the closure called a stored procedure that returns rows by `execute`. No statement
+    ///   reaches the server after that, not even a `KILL`. The session holds the lock until its connection is dropped,
+    ///   which a pool does at once.
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again{}",
@@ -218,15 +223,15 @@ pub enum NamedLockError {
         name: LockName,
         /// The session that held it.
         connection_id: ConnectionId,
-        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held, for example
-        /// because the closure released it by hand.
+        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held, for
+        /// example because the closure released it by hand.
         source: Option<Diesel>,
         /// The idle limit of a job that was not kept alive, if its closure may have reached it. `None` outside jobs.
         idle_limit: Option<Duration>,
     },
 
-    /// The closure replaced the connection that held the lock by another one. If the replaced session still held the lock, it was
-    /// killed.
+    /// The closure replaced the connection that held the lock by another one. If the replaced session still held the
+    /// lock, it was killed.
     #[error(
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \
@@ -241,19 +246,20 @@ pub enum NamedLockError {
         expected: ConnectionId,
         /// The connection id of the session that came back.
         found: ConnectionId,
-        /// Whether the session that held the lock was killed, and then seen not to hold it. If `false` without a `source`, that
-        /// session did not seem to hold the lock: it had lost the lock, an outer section has yet to release it, or the connection
-        /// that came back talks to another server.
+        /// Whether the session that held the lock was killed, and then seen not to hold it. If `false` without a
+        /// `source`, that session did not seem to hold the lock: it had lost the lock, an outer section has yet to
+        /// release it, or the connection that came back talks to another server.
         ended: bool,
         /// Why the session that held the lock could not be killed. It still holds the lock.
         source: Option<Diesel>,
     },
 
-    /// The connection can't be used: it was lost, or discarded after an earlier error or cancellation. The closure has not run. Drop
-    /// the connection (a pool closes it at check-in) and use another one. If the session was killed while it waited, it may still be
-    /// granted the lock for some milliseconds, until the server notices.
+    /// The connection can't be used: it was lost, or discarded after an earlier error or cancellation. The closure has
+    /// not run. Drop the connection (a pool closes it at check-in) and use another one. If the session was killed while
+    /// it waited, it may still be granted the lock for some milliseconds, until the server notices.
     ///
-    /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have held the lock.
+    /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have
+    /// held the lock.
     #[error(
         "connection for a section on named lock `{name}` is broken: it was lost, or discarded after an earlier error or \
          cancellation; use another connection"
@@ -276,7 +282,8 @@ pub enum NamedLockError {
         r#source: Diesel,
     },
 
-    /// An error of the closure itself, not of the lock. In a section with a transaction, also an error of `BEGIN` or `COMMIT`.
+    /// An error of the closure itself, not of the lock. In a section with a transaction, also an error of `BEGIN` or
+    /// `COMMIT`.
     ///
     /// If the statement failed because the session died, the lock was lost, too.
     #[error(transparent)]
@@ -298,12 +305,13 @@ impl NamedLockError {
 
     /// Returns whether the closure has run: what to check before a retry.
     ///
-    /// This describes **the section that made the error**. If a closure passes on the `Timeout` of a nested section, this returns `false`
-    /// although the outer closure has run. [`NamedLock::section`](crate::NamedLock::section) keeps the two apart.
+    /// This describes **the section that made the error**. If a closure passes on the `Timeout` of a nested section,
+    /// this returns `false` although the outer closure has run. [`NamedLock::section`](crate::NamedLock::section) keeps
+    /// the two apart.
     ///
     /// `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
-    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). Also for [`Database`](Self::Database), the error of the closure itself, or
-    /// of the `BEGIN` or `COMMIT` around it.
+    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). Also for [`Database`](Self::Database), the error of the
+    /// closure itself, or of the `BEGIN` or `COMMIT` around it.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;
@@ -320,15 +328,16 @@ impl NamedLockError {
 
     /// Returns whether the closure has not run and the same call may succeed later.
     ///
-    /// This describes **the section that made the error**, which may be nested in a closure that has already written. So also check that the
-    /// outer closure has not started, as [the guide's retry](crate::docs::timeouts_and_retries#retrying) does.
+    /// This describes **the section that made the error**, which may be nested in a closure that has already written.
+    /// So also check that the outer closure has not started, as [the guide's
+    /// retry](crate::docs::timeouts_and_retries#retrying) does.
     ///
     /// `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Interrupted`](Self::Interrupted),
-    /// [`Broken`](Self::Broken) (on another connection), and [`Deadlock`](Self::Deadlock) (after the outer section has released its
-    /// lock).
+    /// [`Broken`](Self::Broken) (on another connection), and [`Deadlock`](Self::Deadlock) (after the outer section has
+    /// released its lock).
     ///
-    /// `false` for [`Lost`](Self::Lost): the closure has run, and only its author knows whether it may run twice. `false` for
-    /// [`Database`](Self::Database): inspect Diesel's error itself.
+    /// `false` for [`Lost`](Self::Lost): the closure has run, and only its author knows whether it may run twice.
+    /// `false` for [`Database`](Self::Database): inspect Diesel's error itself.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;
@@ -366,9 +375,9 @@ pub(crate) fn recover<E: Error + Send + Sync + 'static>(error: Diesel, otherwise
     }
 }
 
-/// For code that returns Diesel's error. [`NamedLockError::Database`] becomes the error that it holds. Every other variant is put
-/// into a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), from which you can recover it. `?` into a
-/// [`NamedLockError`] recovers it, too.
+/// For code that returns Diesel's error. [`NamedLockError::Database`] becomes the error that it holds. Every other
+/// variant is put into a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), from which you can recover
+/// it. `?` into a [`NamedLockError`] recovers it, too.
 ///
 /// ```
 /// use diesel::result::Error::QueryBuilderError;

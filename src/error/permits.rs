@@ -2,8 +2,8 @@
 
 use crate::name::LockName;
 
-/// The error of [`Permits`](crate::permits::Permits), or of a [`SharedLock`](crate::permits::SharedLock), that can't exist. Nothing was sent
-/// to the server.
+/// The error of [`Permits`](crate::permits::Permits), or of a [`SharedLock`](crate::permits::SharedLock), that can't
+/// exist. Nothing was sent to the server.
 ///
 /// ```
 /// use diesel_named_lock::permits::Permits;

@@ -10,13 +10,15 @@ use crate::{
     name::LockName,
 };
 
-/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that lock.
+/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that
+/// lock.
 ///
-/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, or rolls back. A transaction that
-/// raw SQL has begun in this session is committed, too. Five round trips when warm.
+/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, or rolls back.
+/// A transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
 ///
-/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction ends, for at most
-/// `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another connection.
+/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction
+/// ends, for at most `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another
+/// connection.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -39,10 +41,10 @@ use crate::{
 /// # Errors
 ///
 /// * Returns [`NamedLockError::InvalidName`] or [`FenceError::InTransaction`], before any I/O.
-/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. Behind a proxy that splits reads from writes, a token may have
-///   been spent.
-/// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that is behind the others, call it
-///   again after a pause.
+/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. Behind a proxy that splits reads from
+///   writes, a token may have been spent.
+/// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that is
+///   behind the others, call it again after a pause.
 pub fn next_token<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -50,16 +52,17 @@ pub fn next_token<C: AnyConnection>(
     ready(protocol::next_token::<Blocking, C>(conn, name.try_into().map_err(Into::into)?))
 }
 
-/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and writes to this same
-/// database on another.
+/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and
+/// writes to this same database on another.
 ///
-/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no newer token is issued:
-/// the next holder waits, and then sees what was written. Other checks of this lock wait, too. If the newer token comes from another node of a
-/// Galera cluster, nobody waits: this transaction fails, at the latest at its `COMMIT`. Two round trips if the check passes.
+/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no
+/// newer token is issued: the next holder waits, and then sees what was written. Other checks of this lock wait, too.
+/// If the newer token comes from another node of a Galera cluster, nobody waits: this transaction fails, at the latest
+/// at its `COMMIT`. Two round trips if the check passes.
 ///
 /// Transactions that check several locks may deadlock. The server ends that with an error (Diesel's
-/// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid it, always check in the same order. The
-/// account needs the right to update the table, because the check is counted there.
+/// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid it, always check in the
+/// same order. The account needs the right to update the table, because the check is counted there.
 ///
 /// ```no_run
 /// # use diesel::{MysqlConnection, prelude::*};
@@ -79,7 +82,8 @@ pub fn next_token<C: AnyConnection>(
 ///
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
-/// * Returns [`FenceError::NoTable`] or [`FenceError::OutdatedTable`] if a migration is missing, and [`FenceError::Database`] for any other error of the server.
+/// * Returns [`FenceError::NoTable`] or [`FenceError::OutdatedTable`] if a migration is missing, and
+///   [`FenceError::Database`] for any other error of the server.
 pub fn check<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,

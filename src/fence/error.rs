@@ -10,8 +10,9 @@ type Diesel = diesel::result::Error;
 
 /// The error of a token that could not be issued, or was refused.
 ///
-/// A closure that calls [`next_token`](super::next_token), and a transaction around [`check`](super::check), can return it: `?` converts
-/// Diesel's errors into it. It can also be put into Diesel's error and recovered from there, as [`NamedLockError`] can.
+/// A closure that calls [`next_token`](super::next_token), and a transaction around [`check`](super::check), can return
+/// it: `?` converts Diesel's errors into it. It can also be put into Diesel's error and recovered from there, as
+/// [`NamedLockError`] can.
 ///
 /// ```
 /// use diesel_named_lock::fence::FenceError;
@@ -27,8 +28,8 @@ pub enum FenceError {
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
-    /// There is no table for the tokens: the current database lacks it, this account may not use it, or there is no current
-    /// database.
+    /// There is no table for the tokens: the current database lacks it, this account may not use it, or there is no
+    /// current database.
     #[error(
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
          may write to: {source}; run the migration \
@@ -50,11 +51,13 @@ pub enum FenceError {
     NoToken {
         /// The lock.
         name: LockName,
-        /// The server's error. If a transaction that checked a token took too long, that is its `innodb_lock_wait_timeout`.
+        /// The server's error. If a transaction that checked a token took too long, that is its
+        /// `innodb_lock_wait_timeout`.
         r#source: Diesel,
     },
 
-    /// A token was requested inside a transaction. If that were rolled back, the token would be issued again. No I/O took place.
+    /// A token was requested inside a transaction. If that were rolled back, the token would be issued again. No I/O
+    /// took place.
     #[error(
         "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction"
     )]
@@ -64,8 +67,8 @@ pub enum FenceError {
         name: LockName,
     },
 
-    /// The session that asked for a token does not hold the lock, or has set its `pseudo_thread_id` since. Or a proxy sends
-    /// reads and writes to different sessions.
+    /// The session that asked for a token does not hold the lock, or has set its `pseudo_thread_id` since. Or a proxy
+    /// sends reads and writes to different sessions.
     #[error(
         "no fencing token for named lock `{name}`: this session does not hold it; call `next_token` in its section, and not \
          through a proxy that splits reads from writes"
@@ -102,8 +105,8 @@ pub enum FenceError {
         current: FencingToken,
     },
 
-    /// This database has not issued such a token. The token is of another lock or another database, or tokens were lost here, for
-    /// example because an old backup was restored. Write nothing.
+    /// This database has not issued such a token. The token is of another lock or another database, or tokens were lost
+    /// here, for example because an old backup was restored. Write nothing.
     #[error(
         "fencing token {token} of named lock `{name}` was never issued in this database (the newest: {}): check whether it belongs to another lock or database, or whether an old backup was restored",
         .current.map_or("none".to_owned(), |current| current.to_string())
@@ -146,8 +149,8 @@ impl From<Diesel> for FenceError {
     }
 }
 
-/// For code that returns Diesel's error. Errors that were Diesel's become what they were. Every other error is put into a
-/// [`QueryBuilderError`](diesel::result::Error::QueryBuilderError).
+/// For code that returns Diesel's error. Errors that were Diesel's become what they were. Every other error is put into
+/// a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError).
 impl From<FenceError> for Diesel {
     fn from(error: FenceError) -> Self {
         match error {

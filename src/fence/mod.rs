@@ -1,8 +1,8 @@
 //! Fencing tokens: writes that come too late are refused.
 //!
-//! A named lock can't stop a holder that was paused (by swapping, or while its virtual machine was moved), lost its session during the
-//! pause, and then writes to another system: a file store, a queue, another database. Nothing can warn the holder in time. But the other
-//! system can refuse the write, if it learns which holder came later:
+//! A named lock can't stop a holder that was paused (by swapping, or while its virtual machine was moved), lost its
+//! session during the pause, and then writes to another system: a file store, a queue, another database. Nothing can
+//! warn the holder in time. But the other system can refuse the write, if it learns which holder came later:
 //!
 //! ```text
 //! holder A   lock ─ token 33 ─ paused ·······························─ write, 33 ─▶ refused: 34 was here
@@ -10,8 +10,8 @@
 //! holder B                           lock ─ token 34 ─ write, 34 ─▶ accepted: the newest so far
 //! ```
 //!
-//! [`next_token`] returns a token that is larger than all earlier tokens of this lock. Send it with each write. The other system remembers
-//! the newest token that it has seen:
+//! [`next_token`] returns a token that is larger than all earlier tokens of this lock. Send it with each write. The
+//! other system remembers the newest token that it has seen:
 //!
 //! ```
 //! use diesel_named_lock::fence::FencingToken;
@@ -39,31 +39,33 @@
 //! # Ok::<_, String>(())
 //! ```
 //!
-//! In another SQL database, that is `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <= ?`, and a check of the number of
-//! rows. For writes to this same database on another connection, use [`check`]. Writes on the locked connection itself need neither: they
-//! fail once the session is gone.
+//! In another SQL database, that is `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <= ?`, and a check of
+//! the number of rows. For writes to this same database on another connection, use [`check`]. Writes on the locked
+//! connection itself need neither: they fail once the session is gone.
 //!
 //! # The table
 //!
-//! The last token of each lock is kept in the table `named_lock_fences` of the connection's current database. It is created by the migration
-//! `00000000000001-namedlock_create_named_lock_fences`: run `diesel_named_lock::migration::MIGRATIONS` (feature
-//! `migrations`), or copy the SQL from this crate's folder `migrations/`.
+//! The last token of each lock is kept in the table `named_lock_fences` of the connection's current database. It is
+//! created by the migration `00000000000001-namedlock_create_named_lock_fences`: run
+//! `diesel_named_lock::migration::MIGRATIONS` (feature `migrations`), or copy the SQL from this crate's folder
+//! `migrations/`.
 //!
 //! # What it does not promise
 //!
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
-//! * **Tokens of different databases can't be compared.** A lock belongs to the server, a table to a database. So all programs that share
-//!   the lock must have the same current database.
-//! * **Tokens are as durable as the server's commits.** They survive a crash of the server. They may not survive a power failure if
-//!   `innodb_flush_log_at_trx_commit` is not 1 (MySQL manual, "InnoDB Startup Options"), a failover to a replica that lacks the last
-//!   commits, an old backup, or a table that was dropped and created again. If that has happened, raise them before any program acquires
-//!   the lock: `UPDATE named_lock_fences SET token = token + 1000000`.
-//! * **Letter case does not count.** `Report` and `report` are two locks on MariaDB, but share one row of tokens, as on MySQL, where they
-//!   are one lock. That refuses more than necessary, never less.
+//! * **Tokens of different databases can't be compared.** A lock belongs to the server, a table to a database. So all
+//!   programs that share the lock must have the same current database.
+//! * **Tokens are as durable as the server's commits.** They survive a crash of the server. They may not survive a
+//!   power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL manual, "InnoDB Startup Options"), a failover to
+//!   a replica that lacks the last commits, an old backup, or a table that was dropped and created again. If that has
+//!   happened, raise them before any program acquires the lock: `UPDATE named_lock_fences SET token = token + 1000000`.
+//! * **Letter case does not count.** `Report` and `report` are two locks on MariaDB, but share one row of tokens, as on
+//!   MySQL, where they are one lock. That refuses more than necessary, never less.
 //! * **Inside Diesel's test transaction**, tokens are rolled back with it.
-//! * **A transaction that raw SQL has begun** (`batch_execute("BEGIN")`, or any statement after `SET autocommit = 0`) is
-//!   committed before the token is issued, because the token must be committed before you use it. If `KILL QUERY` interrupts that commit, it
-//!   may become a rollback without an error, if it waited for a backup. So commit before the call.
+//! * **A transaction that raw SQL has begun** (`batch_execute("BEGIN")`, or any statement after `SET autocommit = 0`)
+//!   is committed before the token is issued, because the token must be committed before you use it. If `KILL QUERY`
+//!   interrupts that commit, it may become a rollback without an error, if it waited for a backup. So commit before the
+//!   call.
 
 #[cfg(feature = "blocking")]
 mod blocking;

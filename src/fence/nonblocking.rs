@@ -8,16 +8,18 @@ use crate::{
     name::LockName,
 };
 
-/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that lock.
+/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that
+/// lock.
 ///
-/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, rolls back, or is dropped. A
-/// transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
+/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, rolls back, or
+/// is dropped. A transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
 ///
-/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction ends, for at most
-/// `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another connection.
+/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction
+/// ends, for at most `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another
+/// connection.
 ///
-/// If the future is dropped, a token may have been spent. It is never issued again. The connection is marked broken, and a section around
-/// this call returns [`Lost`](NamedLockError::Lost).
+/// If the future is dropped, a token may have been spent. It is never issued again. The connection is marked broken,
+/// and a section around this call returns [`Lost`](NamedLockError::Lost).
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -54,11 +56,11 @@ pub fn next_token<C: AnyConnection>(
     }
 }
 
-/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and writes to this same
-/// database on another.
+/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and
+/// writes to this same database on another.
 ///
-/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no newer token is issued.
-/// [`fence::check`](crate::fence::check) says more. Three round trips if the check passes.
+/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no
+/// newer token is issued. [`fence::check`](crate::fence::check) says more. Three round trips if the check passes.
 ///
 /// If the future is dropped, the connection is marked broken.
 ///
@@ -82,7 +84,8 @@ pub fn next_token<C: AnyConnection>(
 ///
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
-/// * Returns [`FenceError::NoTable`] if there is no table for the tokens, and [`FenceError::Database`] for any other error of the server.
+/// * Returns [`FenceError::NoTable`] if there is no table for the tokens, and [`FenceError::Database`] for any other
+///   error of the server.
 pub fn check<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,

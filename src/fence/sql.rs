@@ -18,18 +18,20 @@ use crate::{
     },
 };
 
-/// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information Functions").
+/// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information
+/// Functions").
 struct SpendToken<'a> {
     key: &'a [u8],
 }
 
-/// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same server.
+/// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same
+/// server.
 pub(crate) struct ReadToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
-/// If the token is the newest, locks the row and changes it, because only changes are in conflict between the nodes of a cluster (Galera documentation,
-/// "Certification-Based Replication").
+/// If the token is the newest, locks the row and changes it, because only changes are in conflict between the nodes of
+/// a cluster (Galera documentation, "Certification-Based Replication").
 struct CountCheck<'a> {
     token: u64,
     key: &'a [u8],
@@ -71,7 +73,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for NewestToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
         push_bytes(&mut out, self.key)?;
-        // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer (1020).
+        // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer
+        // (1020).
         out.push_sql(" LIMIT 1 FOR UPDATE)");
         Ok(())
     }
@@ -113,8 +116,8 @@ impl Statement for NewestToken<'_> {
     }
 }
 
-/// The next token of this lock, committed. A transaction that raw SQL has begun is committed first, so that a failure here undoes nothing
-/// of the application's. MySQL has no variable that tells whether there is one.
+/// The next token of this lock, committed. A transaction that raw SQL has begun is committed first, so that a failure
+/// here undoes nothing of the application's. MySQL has no variable that tells whether there is one.
 ///
 /// Returns `None` unless one session holds the lock and has issued the token.
 ///
@@ -140,13 +143,14 @@ async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8])
     Ok((is_held && token > 0).then_some(token))
 }
 
-/// Returns the newest token of this lock. If that is `token`, it stays the newest until the transaction around this ends.
+/// Returns the newest token of this lock. If that is `token`, it stays the newest until the transaction around this
+/// ends.
 pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> Result<Option<u64>, Failed> {
     retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key, token).await)
 }
 
-/// If `KILL QUERY` interrupts one of these, a server may report without an error that there is no row. So both are repeated before that is
-/// believed.
+/// If `KILL QUERY` interrupts one of these, a server may report without an error that there is no row. So both are
+/// repeated before that is believed.
 async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
     if D::IS_ASYNC {
         // The `UPDATE` has no nonce, so it could read the result of a statement that the application has cancelled.

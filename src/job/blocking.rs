@@ -35,22 +35,27 @@ use crate::{
 };
 
 impl SingletonJob {
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told
+    /// to](Self::wait_for_lock).
     ///
-    /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of `work` is recorded as
-    /// text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is returned unchanged. A panic is recorded, and then
-    /// resumed. A transaction that the closure leaves open is rolled back before the end is recorded. For raw SQL, see
-    /// [transactions by raw SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
+    /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of
+    /// `work` is recorded as text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is
+    /// returned unchanged. A panic is recorded, and then resumed. A transaction that the closure leaves open is rolled
+    /// back before the end is recorded. For raw SQL, see [transactions by raw
+    /// SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
     ///
-    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work` and of its error.
+    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work`
+    /// and of its error.
     ///
-    /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check is certain to say
-    /// "no": the last run has ended, and the ledger is read as it is committed now. So frequent calls are cheap.
+    /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check
+    /// is certain to say "no": the last run has ended, and the ledger is read as it is committed now. So frequent calls
+    /// are cheap.
     ///
-    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a ledger, two. A lock per key
-    /// adds five to a run, and a lock per database two.
+    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a
+    /// ledger, two. A lock per key adds five to a run, and a lock per database two.
     ///
-    /// A statement of the ledger that `KILL QUERY` interrupts is retried, up to 20 times. No statement does harm if it is executed twice.
+    /// A statement of the ledger that `KILL QUERY` interrupts is retried, up to 20 times. No statement does harm if it
+    /// is executed twice.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -72,8 +77,9 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`. Otherwise returns a
-    /// [`JobError`], converted by `E::from`. Its documentation says for which variants the closure has run.
+    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`.
+    /// Otherwise returns a [`JobError`], converted by `E::from`. Its documentation says for which variants the closure
+    /// has run.
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,
@@ -99,7 +105,8 @@ impl SingletonJob {
         self.run_on(conn, work)
     }
 
-    /// Runs the job like [`run`](Self::run), on a connection inside a value of your own, such as a `MultiConnection`. `work` gets that value.
+    /// Runs the job like [`run`](Self::run), on a connection inside a value of your own, such as a `MultiConnection`.
+    /// `work` gets that value.
     ///
     /// [`NamedLock::run_within`](crate::NamedLock::run_within) says what `to_connection` must do.
     ///
@@ -133,11 +140,13 @@ impl SingletonJob {
         self.run_on(Within { outer, to_connection }, |outer, _| work(outer))
     }
 
-    /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take any time.
+    /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take
+    /// any time.
     ///
-    /// The thread pings `conn` at least once a second, so `work` needs another connection for its queries. Its [`Watch`] reports a loss
-    /// once a ping has failed, or none got a response within the [idle limit](Self::idle_limit). Another host may then be running the job.
-    /// Nothing stops `work`, so check the watch between steps. [The guide](crate::docs::jobs) opens with an example.
+    /// The thread pings `conn` at least once a second, so `work` needs another connection for its queries. Its
+    /// [`Watch`] reports a loss once a ping has failed, or none got a response within the [idle
+    /// limit](Self::idle_limit). Another host may then be running the job. Nothing stops `work`, so check the watch
+    /// between steps. [The guide](crate::docs::jobs) opens with an example.
     ///
     /// **Let `work` open a new connection.** On a pooled one, a query that failed in one run
     /// [may hang in the next](crate::docs::transactions#after-a-failed-statement), while the pings keep the lock.
@@ -146,7 +155,8 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run). After a loss, that is [`Lost`](crate::NamedLockError::Lost) even if `work` returns `Ok`.
+    /// Returns the errors of [`run`](Self::run). After a loss, that is [`Lost`](crate::NamedLockError::Lost) even if
+    /// `work` returns `Ok`.
     pub fn run_kept_alive<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection + Send,
@@ -161,13 +171,14 @@ impl SingletonJob {
 
     /// Returns the job's last run, from the ledger. `None` if it never ran.
     ///
-    /// If the job has a [key](Self::once_for), that is the last run for this key. Otherwise it is the last run for a period, if this job
-    /// has periods or its name has run with them, and else the last run for any key.
+    /// If the job has a [key](Self::once_for), that is the last run for this key. Otherwise it is the last run for a
+    /// period, if this job has periods or its name has run with them, and else the last run for any key.
     ///
-    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a warm connection, three for a
-    /// run that has not ended, and six for an abandoned run. Inside a transaction, it shows what that transaction sees, which may be
-    /// outdated: a run that has ended may look abandoned. In a session without autocommit, any read begins a transaction, so commit first. Query the server that the job runs on. A replica has the rows but not the lock, so a run that has not ended looks abandoned
-    /// there.
+    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a
+    /// warm connection, three for a run that has not ended, and six for an abandoned run. Inside a transaction, it
+    /// shows what that transaction sees, which may be outdated: a run that has ended may look abandoned. In a session
+    /// without autocommit, any read begins a transaction, so commit first. Query the server that the job runs on. A
+    /// replica has the rows but not the lock, so a run that has not ended looks abandoned there.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -212,11 +223,11 @@ impl SingletonJob {
         ready(self.on::<Blocking, C>(conn)).map(|job| job.lock_name())
     }
 
-    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. It is no longer given up. The rest of its
-    /// status stays as it is.
+    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. It is no longer
+    /// given up. The rest of its status stays as it is.
     ///
-    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of 0.1 ignore the change.
-    /// Needs the `UPDATE` privilege. Like a run, this commits what raw SQL has left uncommitted.
+    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of 0.1 ignore the
+    /// change. Needs the `UPDATE` privilege. Like a run, this commits what raw SQL has left uncommitted.
     ///
     /// # Errors
     ///
@@ -226,15 +237,17 @@ impl SingletonJob {
         ready(self.waive_last_run::<Blocking, C>(conn))
     }
 
-    /// Removes all keys of the job whose last run ended more than `age` ago, and returns their number. **A removed key is due again.**
+    /// Removes all keys of the job whose last run ended more than `age` ago, and returns their number. **A removed key
+    /// is due again.**
     ///
-    /// An abandoned run counts from its start, and a running key stays. Keys are removed and committed 500 at a time, so that other runs
-    /// are not held up. Needs the `DELETE` privilege. Like a run, this commits what raw SQL has left uncommitted.
+    /// An abandoned run counts from its start, and a running key stays. Keys are removed and committed 500 at a time,
+    /// so that other runs are not held up. Needs the `DELETE` privilege. Like a run, this commits what raw SQL has left
+    /// uncommitted.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`status`](Self::status), or [`OpenTransaction`](crate::NamedLockError::OpenTransaction) inside a
-    /// transaction. Some keys may have been removed by then.
+    /// Returns the errors of [`status`](Self::status), or [`OpenTransaction`](crate::NamedLockError::OpenTransaction)
+    /// inside a transaction. Some keys may have been removed by then.
     pub fn remove_keys_older_than<C: AnyConnection>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
         ready(self.remove_keys::<Blocking, C>(conn, age))
     }
@@ -300,11 +313,12 @@ fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) 
     if job.has_key_lock { job.started(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
 }
 
-/// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by job, and that of
-/// the job comes before those of its keys. For one job, use [`SingletonJob::status`].
+/// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by
+/// job, and that of the job comes before those of its keys. For one job, use [`SingletonJob::status`].
 ///
-/// Two round trips, and up to six for each run that has not ended. This is no snapshot: a run may end while the next one is looked up. Inside a
-/// transaction, which any read begins in a session without autocommit, a run that has ended may look abandoned: commit first.
+/// Two round trips, and up to six for each run that has not ended. This is no snapshot: a run may end while the next
+/// one is looked up. Inside a transaction, which any read begins in a session without autocommit, a run that has ended
+/// may look abandoned: commit first.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;

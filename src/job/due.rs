@@ -52,13 +52,14 @@ pub(super) enum Verdict {
 impl Past {
     /// Returns the time `wait` after its start.
     fn after(self, now: SystemTime, wait: Duration) -> SystemTime {
-        // A run can't have started in the future: the clock was set back, and by this clock the run started now at the latest. But
-        // if the clock is put right before the time is over, the run's start counts.
+        // A run can't have started in the future: the clock was set back, and by this clock the run started now at the
+        // latest. But if the clock is put right before the time is over, the run's start counts.
         let set_back = self.counts_from.min(now) + wait;
         if now < self.started && set_back < self.started { set_back } else { self.started + wait }
     }
 
-    /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in [`after`](Self::after).
+    /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in
+    /// [`after`](Self::after).
     fn period_end(self, now: SystemTime, periods: Periods) -> Option<SystemTime> {
         let (own, current) = (periods.of_run(self.started, self.periods), periods.at(now));
         let set_back = periods.at(self.counts_from.min(now)).end;
@@ -95,7 +96,8 @@ impl Policy {
         let next = self.retry_delay(past).or(slot).map(|wait| past.after(now, wait));
         let Some(periods) = self.periods() else { return next };
         let Some(end) = past.period_end(now, periods) else { return Some(now) };
-        // After a change of the offset or the clock, the run's period may lie ahead. A retry before then would be for the previous one.
+        // After a change of the offset or the clock, the run's period may lie ahead. A retry before then would be for
+        // the previous one.
         let start = end - periods.length;
         let earliest = if periods.at(now).start < start { start } else { now };
         Some(next.map_or(end, |next| next.max(earliest).min(end)))

@@ -23,8 +23,9 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 /// | **run**, and could not record the run's result | [`NotRecorded`](Self::NotRecorded) |
 /// | as the error itself says | [`Lock`](Self::Lock) |
 ///
-/// For code that returns Diesel's error, it is put into a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), as
-/// [`NamedLockError`] is. `?` into a `JobError` recovers it:
+/// For code that returns Diesel's error, it is put into a
+/// [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), as [`NamedLockError`] is. `?` into a `JobError`
+/// recovers it:
 ///
 /// ```no_run
 /// use diesel::prelude::*;
@@ -43,8 +44,8 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
-    /// An error of the job's lock, which says whether the closure has run. If the closure returns a `JobError`, perhaps an error of the
-    /// closure itself.
+    /// An error of the job's lock, which says whether the closure has run. If the closure returns a `JobError`, perhaps
+    /// an error of the closure itself.
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -110,14 +111,17 @@ pub enum JobError {
         job: LockName,
         /// Diesel's error.
         r#source: Diesel,
-        /// Whether the cause was a lost connection, an interrupt, a conflict with another transaction, or a read-only server.
+        /// Whether the cause was a lost connection, an interrupt, a conflict with another transaction, or a read-only
+        /// server.
         is_transient: bool,
     },
 
-    /// The closure has run and returned `Ok`, but it is not confirmed that its end was written to the ledger. If it was not, the ledger shows the
-    /// run as abandoned, and by default the job is due again at once. [`status`](super::SingletonJob::status) says which.
+    /// The closure has run and returned `Ok`, but it is not confirmed that its end was written to the ledger. If it was
+    /// not, the ledger shows the run as abandoned, and by default the job is due again at once.
+    /// [`status`](super::SingletonJob::status) says which.
     ///
-    /// This happens if the connection breaks, or if the session can no longer write to the ledger because the closure has left:
+    /// This happens if the connection breaks, or if the session can no longer write to the ledger because the closure
+    /// has left:
     ///
     /// * `LOCK TABLES`,
     /// * an XA transaction that has ended and is not committed,
@@ -133,8 +137,8 @@ pub enum JobError {
     NotRecorded {
         /// The job.
         job: LockName,
-        /// Diesel's error. [`NotFound`](diesel::result::Error::NotFound) if the row of this run is gone, or now belongs to another
-        /// run.
+        /// Diesel's error. [`NotFound`](diesel::result::Error::NotFound) if the row of this run is gone, or now belongs
+        /// to another run.
         r#source: Diesel,
     },
 
@@ -161,10 +165,11 @@ pub enum JobError {
         job: LockName,
     },
 
-    /// The key still has to run, but the job's lock stayed with a session that has not started this key. The closure has not run.
+    /// The key still has to run, but the job's lock stayed with a session that has not started this key. The closure
+    /// has not run.
     ///
-    /// Only a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or [`lock_per_key`](super::SingletonJob::lock_per_key)
-    /// returns it. Others return [`Busy`](super::JobOutcome::Busy).
+    /// Only a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
+    /// [`lock_per_key`](super::SingletonJob::lock_per_key) returns it. Others return [`Busy`](super::JobOutcome::Busy).
     #[error(
         "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",
@@ -204,10 +209,11 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// Returns whether the closure has run, or may have: for [`NotRecorded`](Self::NotRecorded), and as [`NamedLockError::work_ran`] says.
+    /// Returns whether the closure has run, or may have: for [`NotRecorded`](Self::NotRecorded), and as
+    /// [`NamedLockError::work_ran`] says.
     ///
-    /// It describes the call that made the error. If a closure returns the error of a nested job or section, that closure has run,
-    /// whatever this says.
+    /// It describes the call that made the error. If a closure returns the error of a nested job or section, that
+    /// closure has run, whatever this says.
     ///
     /// ```
     /// # use diesel_named_lock::job::SingletonJob;
@@ -225,8 +231,8 @@ impl JobError {
     /// Returns whether the closure has not run, and the same call may succeed later or on another connection.
     ///
     /// That holds for [`OtherKeyRunning`](Self::OtherKeyRunning), for some causes of [`Ledger`](Self::Ledger), and as
-    /// [`NamedLockError::is_transient`] says. Like [`work_ran`](Self::work_ran), it describes the call that made the error, which may be a
-    /// nested one.
+    /// [`NamedLockError::is_transient`] says. Like [`work_ran`](Self::work_ran), it describes the call that made the
+    /// error, which may be a nested one.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

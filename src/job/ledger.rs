@@ -1,7 +1,7 @@
 //! Reads from the ledger, and writes to it with a commit.
 //!
-//! The start is committed before the closure begins, and the end before the lock is released. That is so whatever raw SQL has begun before or
-//! does in the closure, and also if autocommit is off.
+//! The start is committed before the closure begins, and the end before the lock is released. That is so whatever raw
+//! SQL has begun before or does in the closure, and also if autocommit is off.
 
 use std::time::SystemTime;
 
@@ -74,8 +74,8 @@ pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> 
     commit_with_retry::<D, C>(conn).await
 }
 
-/// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left uncommitted: both or neither.
-/// Returns `NotFound` if the last run in the ledger is not of this session.
+/// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left
+/// uncommitted: both or neither. Returns `NotFound` if the last run in the ledger is not of this session.
 pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
     // Not retried if the server rolled back the transaction: what the closure wrote would be missing.
     let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
@@ -84,8 +84,8 @@ pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: 
     }
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
-    // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that waits for a backup
-    // and is killed.
+    // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that
+    // waits for a backup and is killed.
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }
@@ -93,8 +93,9 @@ pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: 
     if read::<D, C>(conn, &sql::read(rows)).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
 }
 
-/// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns `NotFound` as
-/// [`succeed`] does. Then nothing is rolled back, because this may be another session, which the closure swapped in.
+/// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns
+/// `NotFound` as [`succeed`] does. Then nothing is rolled back, because this may be another session, which the closure
+/// swapped in.
 pub(super) async fn fail<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
     if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_own) {
         return Err(Error::NotFound);
@@ -112,8 +113,8 @@ async fn write_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Frag
     commit::<D, C>(conn).await.map(|()| written)
 }
 
-/// Returns the number of rows written. If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report without an error that no row was
-/// found. So it is retried as long as the row is there.
+/// Returns the number of rows written. If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report without an error
+/// that no row was found. So it is retried as long as the row is there.
 async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
     for pause in pauses() {
         let written = D::change(conn, end.clone()).await?;

@@ -1,7 +1,8 @@
 //! What a run records about itself beyond the columns of the table.
 //!
-//! The marks are stored in `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Older releases only test whether that column
-//! equals `runs`, so they need no other table. The next run of any release outdates the marks, and `make_due` removes them.
+//! The marks are stored in `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Older releases only test
+//! whether that column equals `runs`, so they need no other table. The next run of any release outdates the marks, and
+//! `make_due` removes them.
 
 pub(super) const UNIT: u64 = 1_000_000_000_000_000;
 

@@ -34,7 +34,8 @@ use crate::{
 
 /// A job that one of several machines runs: [`job::SingletonJob`] for async connections.
 ///
-/// The options are documented there. They and the ledger are the same here. The two types convert into each other by `From`.
+/// The options are documented there. They and the ledger are the same here. The two types convert into each other by
+/// `From`.
 ///
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
@@ -74,7 +75,8 @@ impl SingletonJob {
         job::SingletonJob::new(name).map(Self)
     }
 
-    /// Limits the job to one successful run in each `period`, like [`SingletonJob::once_per`](crate::job::SingletonJob::once_per).
+    /// Limits the job to one successful run in each `period`, like
+    /// [`SingletonJob::once_per`](crate::job::SingletonJob::once_per).
     pub fn once_per(self, period: Duration) -> Self {
         Self(self.0.once_per(period))
     }
@@ -84,12 +86,14 @@ impl SingletonJob {
         Self(self.0.offset(offset))
     }
 
-    /// Limits the job to one run in each `interval`, like [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every).
+    /// Limits the job to one run in each `interval`, like
+    /// [`SingletonJob::at_most_every`](crate::job::SingletonJob::at_most_every).
     pub fn at_most_every(self, interval: Duration) -> Self {
         Self(self.0.at_most_every(interval))
     }
 
-    /// Limits the job to one successful run for this key, like [`SingletonJob::once_for`](crate::job::SingletonJob::once_for).
+    /// Limits the job to one successful run for this key, like
+    /// [`SingletonJob::once_for`](crate::job::SingletonJob::once_for).
     pub fn once_for(self, key: impl ToString) -> Self {
         Self(self.0.once_for(key))
     }
@@ -99,12 +103,14 @@ impl SingletonJob {
         Self(self.0.lock_per_key())
     }
 
-    /// Makes the locks belong to the database, like [`SingletonJob::per_database`](crate::job::SingletonJob::per_database).
+    /// Makes the locks belong to the database, like
+    /// [`SingletonJob::per_database`](crate::job::SingletonJob::per_database).
     pub fn per_database(self) -> Self {
         Self(self.0.per_database())
     }
 
-    /// Also holds `lock` from before the start is recorded. This is for the program `named-lock`, and no part of the API.
+    /// Also holds `lock` from before the start is recorded. This is for the program `named-lock`, and no part of the
+    /// API.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
@@ -112,27 +118,32 @@ impl SingletonJob {
         self
     }
 
-    /// Waits up to `timeout` for the lock, like [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
+    /// Waits up to `timeout` for the lock, like
+    /// [`SingletonJob::wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     pub fn wait_for_lock(self, timeout: Duration) -> Self {
         Self(self.0.wait_for_lock(timeout))
     }
 
-    /// Sets how long a vanished host keeps the lock, like [`SingletonJob::idle_limit`](crate::job::SingletonJob::idle_limit).
+    /// Sets how long a vanished host keeps the lock, like
+    /// [`SingletonJob::idle_limit`](crate::job::SingletonJob::idle_limit).
     pub fn idle_limit(self, limit: Duration) -> Self {
         Self(self.0.idle_limit(limit))
     }
 
-    /// Delays the retries of a failed run, like [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff).
+    /// Delays the retries of a failed run, like
+    /// [`SingletonJob::retry_backoff`](crate::job::SingletonJob::retry_backoff).
     pub fn retry_backoff(self, first: Duration, max: Duration) -> Self {
         Self(self.0.retry_backoff(first, max))
     }
 
-    /// Limits the runs for one period, key or interval, like [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts).
+    /// Limits the runs for one period, key or interval, like
+    /// [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts).
     pub fn max_attempts(self, attempts: u32) -> Self {
         Self(self.0.max_attempts(attempts))
     }
 
-    /// Makes it an error that the job was given up, like [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    /// Makes it an error that the job was given up, like
+    /// [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     pub fn fail_if_given_up(self) -> Self {
         Self(self.0.fail_if_given_up())
     }
@@ -155,7 +166,8 @@ impl SingletonJob {
         self.0.name()
     }
 
-    /// Returns the name of the lock that is held during a run, like [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name).
+    /// Returns the name of the lock that is held during a run, like
+    /// [`SingletonJob::lock_name`](crate::job::SingletonJob::lock_name).
     #[must_use]
     pub fn lock_name(&self) -> LockName {
         self.0.lock_name()
@@ -170,18 +182,20 @@ impl SingletonJob {
         self.0.check()
     }
 
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told
+    /// to](Self::wait_for_lock).
     ///
-    /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs fifteen round trips on
-    /// a warm connection, or four if the job is not due.
+    /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs
+    /// fifteen round trips on a warm connection, or four if the job is not due.
     ///
     /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation), and the run shows as
     /// [`Abandoned`](super::JobState::Abandoned), as if its process had been killed.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`. Otherwise returns a
-    /// [`JobError`], converted by `E::from`. Its documentation says for which variants `work` has run.
+    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`.
+    /// Otherwise returns a [`JobError`], converted by `E::from`. Its documentation says for which variants `work` has
+    /// run.
     pub fn run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
@@ -198,7 +212,8 @@ impl SingletonJob {
         self.run_with(conn, async move |conn, _| work(conn).await)
     }
 
-    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt: `async |conn, run| …`.
+    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt:
+    /// `async |conn, run| …`.
     ///
     /// # Errors
     ///
@@ -221,7 +236,8 @@ impl SingletonJob {
         run_on(self.0.clone(), conn, work)
     }
 
-    /// Runs the job on a connection inside a value of your own, like [`SingletonJob::run_within`](crate::job::SingletonJob::run_within).
+    /// Runs the job on a connection inside a value of your own, like
+    /// [`SingletonJob::run_within`](crate::job::SingletonJob::run_within).
     ///
     /// # Errors
     ///
@@ -248,8 +264,8 @@ impl SingletonJob {
     /// Runs `async |watch, run| …` while the session is kept alive, like
     /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive).
     ///
-    /// The task that runs `work` also sends the pings, so `work` must not block its thread: compute in `spawn_blocking`, and call [`Watch::is_lost`] between
-    /// steps.
+    /// The task that runs `work` also sends the pings, so `work` must not block its thread: compute in
+    /// `spawn_blocking`, and call [`Watch::is_lost`] between steps.
     ///
     /// # Errors
     ///
@@ -276,7 +292,8 @@ impl SingletonJob {
         })
     }
 
-    /// Returns the keys that are given up, like [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys).
+    /// Returns the keys that are given up, like
+    /// [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys).
     ///
     /// If the future is dropped, the connection is marked broken.
     ///
@@ -295,7 +312,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the name of the lock on this connection, like [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on).
+    /// Returns the name of the lock on this connection, like
+    /// [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on).
     ///
     /// If the future is dropped, the connection is marked broken.
     ///
@@ -330,7 +348,8 @@ impl SingletonJob {
         }
     }
 
-    /// Removes old keys in batches, like [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than).
+    /// Removes old keys in batches, like
+    /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than).
     ///
     /// If the future is dropped, the connection is marked broken.
     ///
@@ -350,7 +369,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the job's last run, from the ledger, like [`SingletonJob::status`](crate::job::SingletonJob::status). `None` if it never ran.
+    /// Returns the job's last run, from the ledger, like [`SingletonJob::status`](crate::job::SingletonJob::status).
+    /// `None` if it never ran.
     ///
     /// If the future is dropped, the connection is marked broken.
     ///
@@ -468,7 +488,8 @@ where
     job.released(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }
 
-/// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against cancellation.
+/// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against
+/// cancellation.
 #[cfg(feature = "cli")]
 async fn acquire_second<P: AsyncAccess>(
     job: &job::SingletonJob,

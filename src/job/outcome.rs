@@ -31,11 +31,12 @@ use crate::session::{ConnectionId, SessionInfo};
 pub enum JobOutcome<T> {
     /// The closure ran in this call, alone to its end, and returned this value.
     Ran(T),
-    /// Another session holds the job's lock, described as far as the server shows it. `None` if the lock was free again when the server
-    /// was asked. The closure has not run. The other session runs the job, or is finding out whether it is due.
+    /// Another session holds the job's lock, described as far as the server shows it. `None` if the lock was free again
+    /// when the server was asked. The closure has not run. The other session runs the job, or is finding out whether it
+    /// is due.
     ///
-    /// **It may be running another key**, unless the job has [`lock_per_key`](crate::job::SingletonJob::lock_per_key) or
-    /// [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
+    /// **It may be running another key**, unless the job has [`lock_per_key`](crate::job::SingletonJob::lock_per_key)
+    /// or [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
@@ -77,11 +78,13 @@ pub struct JobRun {
     pub attempt: u64,
 }
 
-/// The last run of a job, as [`SingletonJob::status`](crate::job::SingletonJob::status) reads it. Its times are the server's.
+/// The last run of a job, as [`SingletonJob::status`](crate::job::SingletonJob::status) reads it. Its times are the
+/// server's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
-    /// The number of runs that were started, for the key that was requested or for the job. Once a job has periods, keys no longer add to it.
+    /// The number of runs that were started, for the key that was requested or for the job. Once a job has periods,
+    /// keys no longer add to it.
     pub runs: u64,
     /// When the last run started.
     pub started: SystemTime,
@@ -95,15 +98,16 @@ pub struct JobStatus {
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// A ledger that is not upgraded, and a process of an older release, record only the last run. This field and the next one miss
-    /// such a run once another one of that kind has replaced it.
+    /// A ledger that is not upgraded, and a process of an older release, record only the last run. This field and the
+    /// next one miss such a run once another one of that kind has replaced it.
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since then.
     pub failures: u64,
     /// Whether the run failed or was abandoned, and was the last attempt for its period, key or interval.
     ///
-    /// It stays true until the next run starts, or until [`make_due`](crate::job::SingletonJob::make_due). Older releases, and a ledger that is
-    /// not upgraded, don't record a last attempt. Their runs are judged only by the options of the job whose status is read.
+    /// It stays true until the next run starts, or until [`make_due`](crate::job::SingletonJob::make_due). Older
+    /// releases, and a ledger that is not upgraded, don't record a last attempt. Their runs are judged only by the
+    /// options of the job whose status is read.
     pub given_up: bool,
 }
 
@@ -113,8 +117,8 @@ pub struct JobStatus {
 pub enum JobState {
     /// It has not ended, and its session holds the lock.
     Running,
-    /// It has not ended, and its session does not hold the lock: its process or its session was killed, or its end could not
-    /// be recorded. If only the session was killed, the closure may still run.
+    /// It has not ended, and its session does not hold the lock: its process or its session was killed, or its end
+    /// could not be recorded. If only the session was killed, the closure may still run.
     Abandoned,
     /// The closure returned `Ok`.
     #[non_exhaustive]
@@ -132,14 +136,15 @@ pub enum JobState {
     },
 }
 
-/// One row of the ledger, as [`read_ledger`](crate::job::read_ledger) returns it: the last run of a job, or of one of its keys.
+/// One row of the ledger, as [`read_ledger`](crate::job::read_ledger) returns it: the last run of a job, or of one of
+/// its keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LedgerEntry {
     /// The name of the job, which is that of its lock.
     pub job: String,
-    /// What the run was for ([`once_for`](crate::job::SingletonJob::once_for)). `None` for the job itself: its last period, or without
-    /// periods its last run for any key.
+    /// What the run was for ([`once_for`](crate::job::SingletonJob::once_for)). `None` for the job itself: its last
+    /// period, or without periods its last run for any key.
     pub key: Option<String>,
     /// The run.
     pub status: JobStatus,

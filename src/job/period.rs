@@ -41,7 +41,8 @@ impl Periods {
         start..start + self.length
     }
 
-    /// Returns the text for `key_lock` in the period row. Because of the NUL, no release takes it for the name of a lock.
+    /// Returns the text for `key_lock` in the period row. Because of the NUL, no release takes it for the name of a
+    /// lock.
     pub(super) fn encode(self) -> String {
         format!("{}\0{}", self.length.as_millis(), self.offset.as_millis())
     }

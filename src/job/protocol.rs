@@ -1,8 +1,9 @@
 //! The protocol of a run, written once over any driver. The caller acquires the locks and runs the closure.
 //!
-//! Every run, of any release, reads the ledger and writes its start under the job's lock. A run with a lock per key acquires that lock
-//! first, names it in the key's row, and releases the job's lock after the start. So whoever holds the job's lock sees each run in
-//! progress, and machines with and without a lock per key exclude each other. For older releases, a constraint of the table does that.
+//! Every run, of any release, reads the ledger and writes its start under the job's lock. A run with a lock per key
+//! acquires that lock first, names it in the key's row, and releases the job's lock after the start. So whoever holds
+//! the job's lock sees each run in progress, and machines with and without a lock per key exclude each other. For older
+//! releases, a constraint of the table does that.
 
 use std::{
     any::Any,
@@ -121,7 +122,8 @@ impl SingletonJob {
         Ok((Names::One(self.lock_name()), self.lock.clone().timeout(self.wait.unwrap_or_default()).request()?))
     }
 
-    /// Returns the job's lock, for the start of a run with a lock per key. It always waits, because other keys hold it only briefly.
+    /// Returns the job's lock, for the start of a run with a lock per key. It always waits, because other keys hold it
+    /// only briefly.
     pub(super) fn start_lock(&self) -> Result<(Names, Request), JobError> {
         let lock = self.lock.clone().timeout(self.wait.unwrap_or_default().max(NamedLock::DEFAULT_TIMEOUT));
         Ok((Names::One(self.job_lock()), Request { idle_limit: None, ..lock.request()? }))
@@ -133,11 +135,11 @@ impl SingletonJob {
         Ok((self.on::<D, C>(conn).await?, autocommits))
     }
 
-    /// Skips the run without a lock, if the ledger is certain that it is not due. Otherwise returns whether the session is known to have
-    /// autocommit and no transaction.
+    /// Skips the run without a lock, if the ledger is certain that it is not due. Otherwise returns whether the session
+    /// is known to have autocommit and no transaction.
     ///
-    /// Nothing may be read that is stale or not committed. So a transaction that raw SQL has begun is committed first. MySQL has no
-    /// variable that says whether there is one.
+    /// Nothing may be read that is stale or not committed. So a transaction that raw SQL has begun is committed first.
+    /// MySQL has no variable that says whether there is one.
     async fn precheck<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, Skip> {
         self.check()?;
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
@@ -246,7 +248,8 @@ impl SingletonJob {
         Ok((Watch::new(start, limit, format!("job `{}`", self.name())), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
-    /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and knows of a lost lock.
+    /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and
+    /// knows of a lost lock.
     pub(super) async fn end<D, C, T, E>(
         &self,
         conn: &mut C,
@@ -287,7 +290,8 @@ impl SingletonJob {
         started: &Started,
         error: Option<&str>,
     ) -> QueryResult<()> {
-        // Other keys change the job's row meanwhile. Writing it in the closure's transaction could make the server roll that back.
+        // Other keys change the job's row meanwhile. Writing it in the closure's transaction could make the server roll
+        // that back.
         let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
         let end = sql::end(rows, error, started.is_upgraded);
         match error {
@@ -311,10 +315,12 @@ impl SingletonJob {
         if self.has_ledger() { section.value } else { self.result(section) }
     }
 
-    /// Returns the result of the closure, or the loss of its lock. A loss names the idle limit if that may have caused it.
+    /// Returns the result of the closure, or the loss of its lock. A loss names the idle limit if that may have caused
+    /// it.
     fn result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
         let Some(mut error) = section.error else { return section.value };
-        // The server counts from the last statement, which came before the closure. So the limit is not compared exactly.
+        // The server counts from the last statement, which came before the closure. So the limit is not compared
+        // exactly.
         if let NamedLockError::Lost { idle_limit, source: Some(_), .. } = &mut error
             && !self.is_kept_alive
             && self.lock.idle_limit.is_some_and(|limit| section.held >= limit / 2)

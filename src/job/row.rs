@@ -50,7 +50,8 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in the period row.
+    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in the
+    /// period row.
     pub(super) old_key_runs: Option<u64>,
 }
 

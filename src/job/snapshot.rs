@@ -1,8 +1,8 @@
 //! The rows of one job, and which of them has its last period.
 //!
-//! Older releases keep a period in the job's row, and overwrite that row with each key. So a period's run is written twice: to the job's row,
-//! where they look for it, and to the *period row*, which they take for a key and leave alone. Keys of this release don't write the job's row
-//! if the job has periods.
+//! Older releases keep a period in the job's row, and overwrite that row with each key. So a period's run is written
+//! twice: to the job's row, where they look for it, and to the *period row*, which they take for a key and leave alone.
+//! Keys of this release don't write the job's row if the job has periods.
 
 use super::row::{Reader, Row};
 use crate::name::LockName;
@@ -50,7 +50,8 @@ impl Snapshot {
 
     /// Returns the last run that counts for a period.
     ///
-    /// If older releases have run a period and then a key, the period's record is gone. The key stands in for it then, as it does for them.
+    /// If older releases have run a period and then a key, the period's record is gone. The key stands in for it then,
+    /// as it does for them.
     pub(super) fn last_period(&self) -> Option<&Row> {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));

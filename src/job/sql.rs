@@ -2,9 +2,9 @@
 //!
 //! Each run is written to one row or two: that of the job, whose key is empty, and that of its key or its periods.
 //!
-//! Texts go as bytes both ways, as UTF-8: what is sent as a text, the server takes to be in the session's character set, and
-//! converts. The empty key is `x''`: a literal or parameter that is an empty string, MariaDB takes for NULL if the session's
-//! `sql_mode` has `EMPTY_STRING_IS_NULL`. All times are UTC, whatever the session's time zone is.
+//! Texts go as bytes both ways, as UTF-8: what is sent as a text, the server takes to be in the session's character
+//! set, and converts. The empty key is `x''`: a literal or parameter that is an empty string, MariaDB takes for NULL if
+//! the session's `sql_mode` has `EMPTY_STRING_IS_NULL`. All times are UTC, whatever the session's time zone is.
 
 use std::{
     marker::PhantomData,
@@ -138,8 +138,8 @@ pub(super) struct Start {
     pub(super) values: [Values; 2],
 }
 
-/// These are values and not increments, so that the statement can be retried. `None` keeps the stored value, which the end of another key
-/// may be changing.
+/// These are values and not increments, so that the statement can be retried. `None` keeps the stored value, which the
+/// end of another key may be changing.
 #[derive(Clone)]
 pub(super) struct Values {
     pub(super) runs: u64,
@@ -186,7 +186,8 @@ fn is_key() -> Fragment {
     sql("job_key NOT IN (x'', ?)", [bytes(PERIOD_KEY)])
 }
 
-/// Computes [`Row::old_key_runs`]. That reads all keys of a job, but only if it has periods and an older release has written its row.
+/// Computes [`Row::old_key_runs`]. That reads all keys of a job, but only if it has periods and an older release has
+/// written its row.
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
@@ -201,7 +202,8 @@ fn old_key_runs(has_periods: bool) -> Fragment {
     )
 }
 
-/// Finds out whether the run in a job's row is in no key's row. Among 1,000 keys or more it is assumed to be, so that a start stays quick.
+/// Finds out whether the run in a job's row is in no key's row. Among 1,000 keys or more it is assumed to be, so that a
+/// start stays quick.
 pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
     let select = "SELECT COUNT(*) < 1000 AND MAX(started_at = ? AND connection_id = ?) IS NOT TRUE \
          FROM (SELECT started_at, connection_id FROM named_lock_ledger WHERE job = ? AND ? LIMIT 1000) AS some_keys LIMIT 1";
@@ -210,8 +212,8 @@ pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
 
 /// Reads both formats of the table: a natural join takes a column from its right side only if the left side lacks it.
 fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
-    // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has the name
-    // `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
+    // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has
+    // the name `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
     let select = "SELECT job, job_key, runs, ?, CAST(error AS BINARY), CAST(host AS BINARY), \
          process_id, connection_id, tracked_run, attempt, ?, failures, key_lock, waived_run, \
          ?, CONNECTION_ID(), @@autocommit <> 0, \
@@ -283,7 +285,8 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fra
     )
 }
 
-/// Counts the end of a run under `key_lock` in the row of its job. That row ends too, unless another key has started since.
+/// Counts the end of a run under `key_lock` in the row of its job. That row ends too, unless another key has started
+/// since.
 pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>) -> Fragment {
     let is_own = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
     let result = match error {
@@ -315,7 +318,8 @@ pub(super) fn old_keys(job: &str, before: SystemTime, after_key: Option<&[u8]>) 
     sql(select, [is_old(job, before), after_key.map_or(raw("x''"), bytes)]).returning()
 }
 
-/// Checks the age again, because a key may have been started since it was read. A table scan would lock the rows of other jobs.
+/// Checks the age again, because a key may have been started since it was read. A table scan would lock the rows of
+/// other jobs.
 pub(super) fn remove_keys(job: &str, before: SystemTime, keys: &[Vec<u8>]) -> Fragment {
     sql(
         "DELETE named_lock_ledger FROM named_lock_ledger FORCE INDEX (PRIMARY) WHERE ? AND job_key IN (?)",

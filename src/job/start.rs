@@ -23,7 +23,8 @@ use crate::{
 /// The longest pause in the wait for a period. It is well below the shortest idle limit.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// For this long, a run of an older release that no key's row repeats is taken for a period's. It may also be that of a removed key.
+/// For this long, a run of an older release that no key's row repeats is taken for a period's. It may also be that of a
+/// removed key.
 const MAX_AGE_OF_OLD_PERIOD: Duration = Duration::from_secs(32 * 86_400);
 
 /// A run whose start is in the ledger.
@@ -52,7 +53,8 @@ impl SingletonJob {
         let is_upgraded = snapshot.rows().all(Row::is_upgraded);
         let mut start = Start { at, host: ledger::host(), is_upgraded, values };
         while let Err(failed) = ledger::write::<D, C>(conn, &sql::start(rows, &start), snapshot.autocommits()).await {
-            // Without a row, the format of the table was unknown. The old columns are enough unless an option needs more.
+            // Without a row, the format of the table was unknown. The old columns are enough unless an option needs
+            // more.
             if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
                 return Err(self.unwritable(failed).into());
             }
@@ -61,7 +63,8 @@ impl SingletonJob {
         Ok(Started { run, is_upgraded: start.is_upgraded, is_in_job_row })
     }
 
-    /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure has run.
+    /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure
+    /// has run.
     pub(super) fn started(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
         let started = section.value?;
         section.error.map_or(Ok(started), |error| Err(self.interrupted(error.into()).into()))
@@ -109,7 +112,8 @@ impl SingletonJob {
         Err(self.not_due(&snapshot, next))
     }
 
-    /// Whether this key or period was started by a machine that differs in `lock_per_key` or `per_database`, and has not ended.
+    /// Whether this key or period was started by a machine that differs in `lock_per_key` or `per_database`, and has
+    /// not ended.
     fn may_run_under_other_lock(&self, snapshot: &Snapshot) -> bool {
         let open = self.own_row(snapshot).filter(|row| self.rows().key.is_some() && !row.has_ended());
         open.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
@@ -128,7 +132,8 @@ impl SingletonJob {
 
     /// Returns the values for the job's row, and for that of the key or the period.
     fn values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
-        // Unless a key's row names its lock, older releases take the run for abandoned if the job's row does not show it.
+        // Unless a key's row names its lock, older releases take the run for abandoned if the job's row does not show
+        // it.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let after = |row: Option<&Row>, can_give_up: bool| {
@@ -165,8 +170,8 @@ impl SingletonJob {
         [values.clone(), Values { key_lock: Some(periods.encode()), ..values }]
     }
 
-    /// Counts the abandoned runs that this start replaces. The job's row may show another key that is still running under its own lock.
-    /// Such a run counts only when its key is started again.
+    /// Counts the abandoned runs that this start replaces. The job's row may show another key that is still running
+    /// under its own lock. Such a run counts only when its key is started again.
     fn abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
         let has_key_lock = |row: &Row| row.lock().is_some_and(|lock| lock != self.job_lock());
         u64::from(!row.has_ended() && !has_key_lock(row)) + u64::from(snapshot.key.as_ref().is_some_and(has_key_lock))

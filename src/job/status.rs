@@ -22,7 +22,8 @@ impl SingletonJob {
             let snapshot = self.snapshot::<D, C>(conn).await?;
             let Some(row) = self.own_row(&snapshot) else { return Ok(None) };
             let lock = snapshot.lock_of(row, self.name());
-            // A session with the same id may hold the lock for a later run, because ids repeat after a restart of the server.
+            // A session with the same id may hold the lock for a later run, because ids repeat after a restart of the
+            // server.
             let is_superseded = snapshot.rows().any(|other| {
                 other.started > row.started
                     && other.connection_id == row.connection_id
@@ -77,7 +78,8 @@ pub(super) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Ledger
         // The job's row comes before those of its keys, so it gets the period row.
         let snapshot = Snapshot::new(periods.remove(&job).into_iter().chain([row]));
         let Some(row) = snapshot.key.as_ref().or(snapshot.summary()) else { continue };
-        // A run that has not ended may still be running, so it is looked up. A name that is not valid was written by hand.
+        // A run that has not ended may still be running, so it is looked up. A name that is not valid was written by
+        // hand.
         let status = match (row.has_ended(), SingletonJob::new(job.as_str())) {
             (false, Ok(of_name)) => SingletonJob { key: key.clone(), ..of_name }.last_run::<D, C>(conn).await?,
             _ => None,

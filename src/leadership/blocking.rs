@@ -39,17 +39,19 @@ use crate::{
 
 /// A candidate for a leadership: the process that holds the named lock leads.
 ///
-/// One candidate for each process is enough. It holds nothing until [`campaign`](Self::campaign) or [`lead`](Self::lead) is called.
+/// One candidate for each process is enough. It holds nothing until [`campaign`](Self::campaign) or
+/// [`lead`](Self::lead) is called.
 pub struct LeaderElection<C> {
     election: Election,
     connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
 }
 
 impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
-    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it leads.
+    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it
+    /// leads.
     ///
-    /// Connect by `establish`, not by a pool's `get`. After a failover, r2d2's test of a dead connection hangs, so a campaign would use up the
-    /// pool and never reach the new server.
+    /// Connect by `establish`, not by a pool's `get`. After a failover, r2d2's test of a dead connection hangs, so a
+    /// campaign would use up the pool and never reach the new server.
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
@@ -73,9 +75,10 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         })
     }
 
-    /// Sets how long an unreachable leader keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its session is pinged
-    /// three times as often. A candidate that waits queues again after each limit, so that no firewall forgets its connection. From 1 second to 365
-    /// days, in whole seconds. For any other value, the campaign returns an error, before any I/O.
+    /// Sets how long an unreachable leader keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its
+    /// session is pinged three times as often. A candidate that waits queues again after each limit, so that no
+    /// firewall forgets its connection. From 1 second to 365 days, in whole seconds. For any other value, the campaign
+    /// returns an error, before any I/O.
     ///
     /// Defaults to 15 seconds.
     #[must_use]
@@ -84,8 +87,8 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Sets the longest pause between two attempts while they fail. The first pause is 50 ms, each later pause is twice as long, and all
-    /// are shortened by up to a half at random. Less than 50 ms counts as 50 ms.
+    /// Sets the longest pause between two attempts while they fail. The first pause is 50 ms, each later pause is twice
+    /// as long, and all are shortened by up to a half at random. Less than 50 ms counts as 50 ms.
     ///
     /// Defaults to 5 seconds.
     #[must_use]
@@ -95,10 +98,12 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     }
 
     /// Makes a new leader hold the lock for the [idle limit](Self::idle_limit) before its campaign returns. By then,
-    /// [`is_leader`](Leadership::is_leader) is `false` for an old leader whose session was killed, or whose server failed or was demoted.
+    /// [`is_leader`](Leadership::is_leader) is `false` for an old leader whose session was killed, or whose server
+    /// failed or was demoted.
     ///
-    /// Every election takes that much longer, on top of its timeout, also after a resignation. No candidate may have a longer idle limit than
-    /// this one. It does not help against an old primary that stays writable, or a leader that was paused after its last `is_leader`.
+    /// Every election takes that much longer, on top of its timeout, also after a resignation. No candidate may have a
+    /// longer idle limit than this one. It does not help against an old primary that stays writable, or a leader that
+    /// was paused after its last `is_leader`.
     ///
     /// Off by default.
     ///
@@ -115,11 +120,12 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Leads only on a server that accepts writes, which means that both `read_only` and `innodb_read_only` are off. On any other, the campaign
-    /// connects again until its timeout, and then returns [`CampaignError::NoConnection`]. Use it wherever a primary can fail over.
+    /// Leads only on a server that accepts writes, which means that both `read_only` and `innodb_read_only` are off. On
+    /// any other, the campaign connects again until its timeout, and then returns [`CampaignError::NoConnection`]. Use
+    /// it wherever a primary can fail over.
     ///
-    /// Off by default: a candidate then refuses a read-only server only after it has seen a writable one. So a process that starts while its
-    /// address leads to a demoted primary logs a warning, and leads beside the real leader.
+    /// Off by default: a candidate then refuses a read-only server only after it has seen a writable one. So a process
+    /// that starts while its address leads to a demoted primary logs a warning, and leads beside the real leader.
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
@@ -140,28 +146,30 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once.
+    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for
+    /// ever, zero tries once.
     ///
-    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// abandoned 10 seconds after its response was due. Both run on a thread, which stays behind until the operating system ends the call.
+    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout.
+    /// A wait for the lock is abandoned 10 seconds after its response was due. Both run on a thread, which stays behind
+    /// until the operating system ends the call.
     ///
-    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
-    /// error at `warn` and tries again on a new connection. So a campaign continues while the server is gone. To be able to stop, campaign with a
-    /// timeout of some seconds, in a loop.
+    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error
+    /// that may go away, it logs the error at `warn` and tries again on a new connection. So a campaign continues while
+    /// the server is gone. To be able to stop, campaign with a timeout of some seconds, in a loop.
     ///
     /// # Errors
     ///
-    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads. Returns an error at
-    /// once if it does not go away by itself, such as [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or
-    /// [`OpenTransaction`](NamedLockError::OpenTransaction).
+    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads.
+    /// Returns an error at once if it does not go away by itself, such as
+    /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or [`OpenTransaction`](NamedLockError::OpenTransaction).
     pub fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         ready(self.election.campaign(self, timeout))
     }
 
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
     ///
-    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is [`Lost`](NamedLockError::Lost) if this
-    /// process was not the leader until `work` returned.
+    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
+    /// [`Lost`](NamedLockError::Lost) if this process was not the leader until `work` returned.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -195,19 +203,20 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Uses a new
-    /// connection.
+    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader.
+    /// Uses a new connection.
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not respond.
+    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server
+    /// does not respond.
     pub fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = (self.connect)().map_err(CampaignError::NoConnection)?;
         Ok(ready(describe_holder::<Blocking, C>(&mut conn, self.name())).map_err(NamedLockError::from)?)
     }
 
-    /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after the limit, its
-    /// thread drops the result, which releases any lock.
+    /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after
+    /// the limit, its thread drops the result, which releases any lock.
     fn within<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -274,11 +283,13 @@ impl<C> fmt::Debug for LeaderElection<C> {
 
 /// A leadership, until it is lost, [resigned](Self::resign), or dropped.
 ///
-/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which do no I/O.
+/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which do
+/// no I/O.
 ///
 /// # When it is dropped
 ///
-/// It is resigned. If the lock was lost before, that is logged at `warn`, with the time for which the leader continued after the loss was noticed.
+/// It is resigned. If the lock was lost before, that is logged at `warn`, with the time for which the leader continued
+/// after the loss was noticed.
 #[must_use = "it is resigned when it is dropped"]
 pub struct Leadership<C: AnyConnection> {
     /// `None` once it is resigned.
@@ -299,8 +310,8 @@ impl<C: AnyConnection> Leadership<C> {
         Self { watched: Some(watched), requests, term }
     }
 
-    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost. Once `false`, it
-    /// stays `false`.
+    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost.
+    /// Once `false`, it stays `false`.
     ///
     /// `true` may be as old as the last ping. It is never `true` once this session has been silent for the
     /// [idle limit](super::LeaderElection::idle_limit), after which the server may give the lock to another session.
@@ -329,8 +340,8 @@ impl<C: AnyConnection> Leadership<C> {
         StepDown(self.requests.clone())
     }
 
-    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing token, which
-    /// [`fence::check`](crate::fence::check) refuses once another leader was elected.
+    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing
+    /// token, which [`fence::check`](crate::fence::check) refuses once another leader was elected.
     ///
     /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
     #[cfg(feature = "fence")]
@@ -363,8 +374,8 @@ impl<C: AnyConnection> Leadership<C> {
         self.watched().connection_id()
     }
 
-    /// Releases the lock and waits for the server's confirmation. Within milliseconds, the server gives the lock to one of the candidates.
-    /// In a network partition, this waits only until the lock counts as lost.
+    /// Releases the lock and waits for the server's confirmation. Within milliseconds, the server gives the lock to one
+    /// of the candidates. In a network partition, this waits only until the lock counts as lost.
     ///
     /// # Errors
     ///

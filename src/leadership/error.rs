@@ -6,15 +6,18 @@ use crate::error::NamedLockError;
 #[cfg(feature = "fence")]
 use crate::fence::error::FenceError;
 
-/// The error of a campaign: the last one before its time was up, or one that does not go away by itself. Nothing is held.
+/// The error of a campaign: the last one before its time was up, or one that does not go away by itself. Nothing is
+/// held.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CampaignError {
-    /// The lock was not acquired. If it is a [`Timeout`](NamedLockError::Timeout), another candidate leads: its `holder`.
+    /// The lock was not acquired. If it is a [`Timeout`](NamedLockError::Timeout), another candidate leads: its
+    /// `holder`.
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
-    /// There was no connection, it did not respond, or its server is read-only although the candidate needs a writable one.
+    /// There was no connection, it did not respond, or its server is read-only although the candidate needs a writable
+    /// one.
     #[error("no connection for a campaign: {0}")]
     NoConnection(Box<dyn Error + Send + Sync>),
 

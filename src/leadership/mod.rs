@@ -19,8 +19,8 @@
 //! # }
 //! ```
 //!
-//! A leader holds the named lock on a connection of its own, which a thread pings. When the leader resigns or dies, the server gives the
-//! lock to one of the candidates, within milliseconds.
+//! A leader holds the named lock on a connection of its own, which a thread pings. When the leader resigns or dies, the
+//! server gives the lock to one of the candidates, within milliseconds.
 //!
 //! | what happens | the next leader leads | the old leader knows |
 //! |---|---|---|
@@ -34,13 +34,14 @@
 //! # What it does not promise
 //!
 //! * **A leader may be deposed right after `is_leader` returned `true`.** Code that was paused after
-//!   [`is_leader`](Leadership::is_leader) continues. In the third and fourth rows above, `is_leader` itself is late, unless candidates
-//!   [wait for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both
+//!   [`is_leader`](Leadership::is_leader) continues. In the third and fourth rows above, `is_leader` itself is late,
+//!   unless candidates [wait for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both
 //!   write, use [the term](Leadership::term), and a writer that checks it.
-//! * **The lock belongs to one server.** Candidates that are connected to different servers all lead. After a failover, a candidate on the
-//!   new server leads. If the old server lives on and stays writable, the old leader's session does, too, and **it remains a
-//!   leader until its connection is closed**. So a failover must make the old server read-only or close its connections, or writers must check
-//!   [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has one leader whatever the servers do.
+//! * **The lock belongs to one server.** Candidates that are connected to different servers all lead. After a failover,
+//!   a candidate on the new server leads. If the old server lives on and stays writable, the old leader's session does,
+//!   too, and **it remains a leader until its connection is closed**. So a failover must make the old server read-only
+//!   or close its connections, or writers must check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum)
+//!   has one leader whatever the servers do.
 //! * A machine that was suspended as a whole learns only from the first ping that it was away. On Linux, the clock that
 //!   [`Instant`](std::time::Instant) reads stands still while a machine is suspended.
 

@@ -45,7 +45,8 @@ pub struct LeaderElection<C> {
 }
 
 impl<C: AnyOwnedConnection> LeaderElection<C> {
-    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it leads.
+    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it
+    /// leads.
     ///
     /// # Errors
     ///
@@ -103,28 +104,29 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for ever, zero tries once. The future may be dropped at any
-    /// moment.
+    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for
+    /// ever, zero tries once. The future may be dropped at any moment.
     ///
-    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout. A wait for the lock is
-    /// abandoned 10 seconds after its response was due.
-    /// Give the candidates a pool, or connections, of their own.
+    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout.
+    /// A wait for the lock is abandoned 10 seconds after its response was due. Give the candidates a pool, or
+    /// connections, of their own.
     ///
-    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error that may go away, it logs the
-    /// error at `warn` and tries again on a new connection.
+    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error
+    /// that may go away, it logs the error at `warn` and tries again on a new connection.
     ///
     /// # Errors
     ///
-    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads. Returns an error at
-    /// once if it does not go away by itself, such as [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
+    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads.
+    /// Returns an error at once if it does not go away by itself, such as
+    /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
     pub async fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         self.election.campaign(self, timeout).await
     }
 
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
     ///
-    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is [`Lost`](NamedLockError::Lost) if this
-    /// process was not the leader until `work` returned.
+    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
+    /// [`Lost`](NamedLockError::Lost) if this process was not the leader until `work` returned.
     ///
     /// # Errors
     ///
@@ -142,12 +144,13 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader. Uses a new
-    /// connection.
+    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader.
+    /// Uses a new connection.
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server does not respond.
+    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server
+    /// does not respond.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connect().await?;
         let mut conn = kill_on_drop(&mut conn);
@@ -204,8 +207,8 @@ impl<C> fmt::Debug for LeaderElection<C> {
     }
 }
 
-/// A leadership, until it is lost, [resigned](Self::resign), or dropped: [`Leadership`](crate::leadership::Leadership) on an async
-/// connection.
+/// A leadership, until it is lost, [resigned](Self::resign), or dropped: [`Leadership`](crate::leadership::Leadership)
+/// on an async connection.
 ///
 /// Its methods do no I/O. If it is dropped, its connection is closed. So await [`resign`](Self::resign).
 #[must_use = "its connection is closed when it is dropped"]
@@ -217,8 +220,8 @@ pub struct Leadership<C: AnyOwnedConnection> {
 }
 
 impl<C: AnyOwnedConnection> Leadership<C> {
-    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost. Once `false`, it
-    /// stays `false`.
+    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost.
+    /// Once `false`, it stays `false`.
     ///
     /// `true` may be as old as the last ping. It is never `true` once this session has been silent for the
     /// [idle limit](LeaderElection::idle_limit), after which the server may give the lock to another session.
@@ -248,8 +251,8 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         StepDown(self.requests.clone())
     }
 
-    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing token, which
-    /// [`fence::check`](crate::nonblocking::fence::check) refuses once another leader was elected.
+    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing
+    /// token, which [`fence::check`](crate::nonblocking::fence::check) refuses once another leader was elected.
     ///
     /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
     #[cfg(feature = "fence")]
@@ -282,7 +285,8 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         self.watched().connection_id()
     }
 
-    /// Releases the lock and awaits the server's confirmation. Within milliseconds, the server gives the lock to one of the candidates.
+    /// Releases the lock and awaits the server's confirmation. Within milliseconds, the server gives the lock to one of
+    /// the candidates.
     ///
     /// # Errors
     ///

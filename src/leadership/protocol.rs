@@ -29,7 +29,8 @@ use crate::{
     time::Backoff,
 };
 
-/// How long connecting may take, and issuing a term. That is longer than a checkout of r2d2 or bb8, whose own error says more.
+/// How long connecting may take, and issuing a term. That is longer than a checkout of r2d2 or bb8, whose own error
+/// says more.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -149,7 +150,8 @@ impl Election {
         Ok(leadership)
     }
 
-    /// Returns whether the server accepts writes. After an error the session is killed, so that any pool connects again.
+    /// Returns whether the server accepts writes. After an error the session is killed, so that any pool connects
+    /// again.
     pub(super) async fn check_primary<D: Driver<C>, C>(
         &self,
         conn: &mut C,

@@ -9,10 +9,11 @@ use log::warn;
 
 use crate::{name::LockName, section::log_line::TARGET, session::ConnectionId};
 
-/// A handle to ask a leader to step down, from anywhere in its process, for example from the thread of a signal handler.
+/// A handle to ask a leader to step down, from anywhere in its process, for example from the thread of a signal
+/// handler.
 ///
-/// Returned by [`Leadership::step_down`](super::Leadership::step_down). A clone asks the same leader. It has no effect once the leadership
-/// is over.
+/// Returned by [`Leadership::step_down`](super::Leadership::step_down). A clone asks the same leader. It has no effect
+/// once the leadership is over.
 #[derive(Debug, Clone)]
 pub struct StepDown(pub(crate) Arc<Requests>);
 
@@ -44,7 +45,8 @@ impl Requests {
 }
 
 impl StepDown {
-    /// Asks the leader to step down: its `is_leader` is `false` from now on. The lock is held until the leadership is resigned or dropped.
+    /// Asks the leader to step down: its `is_leader` is `false` from now on. The lock is held until the leadership is
+    /// resigned or dropped.
     pub fn request(&self) {
         *self.0.lock() = true;
         self.0.changed.notify_all();

@@ -70,7 +70,8 @@ impl NamedLock {
         Ok(Self::of(Names::One(name.try_into().map_err(Into::into)?)))
     }
 
-    /// Creates a lock for a `static`, with a name that is checked at compile time. Options can be set in the `static`, too.
+    /// Creates a lock for a `static`, with a name that is checked at compile time. Options can be set in the `static`,
+    /// too.
     ///
     /// ```
     /// use std::time::Duration;
@@ -89,15 +90,17 @@ impl NamedLock {
 
     /// Creates a lock over several names: a section holds all of them or none.
     ///
-    /// They are acquired in one global order, so that no two such sections can deadlock. One timeout covers all
-    /// of them. If one can't be acquired, those acquired before are released. At the end they are released in reverse. A name given twice
-    /// counts once.
+    /// They are acquired in one global order, so that no two such sections can deadlock. One timeout covers all of
+    /// them. If one can't be acquired, those acquired before are released. At the end they are released in reverse. A
+    /// name given twice counts once.
     ///
-    /// Costs two round trips for every ten locks, or for the rest of them: one statement acquires up to ten free locks, and one
-    /// releases them. A lock that is not free is waited for by a statement of its own, and then the next ten follow.
+    /// Costs two round trips for every ten locks, or for the rest of them: one statement acquires up to ten free locks,
+    /// and one releases them. A lock that is not free is waited for by a statement of its own, and then the next ten
+    /// follow.
     ///
-    /// It is meant for up to some hundred names: a server takes longer for each lock the more a session holds. Beyond 100 names, the timeout
-    /// also ends the acquire of free locks, unless it is zero. Releasing those acquired so far comes on top.
+    /// It is meant for up to some hundred names: a server takes longer for each lock the more a session holds. Beyond
+    /// 100 names, the timeout also ends the acquire of free locks, unless it is zero. Releasing those acquired so far
+    /// comes on top.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -113,8 +116,8 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if there is no name, or if two names differ only in letter case
-    /// (one lock on MySQL, two on MariaDB).
+    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if there is no name, or if two names differ only
+    /// in letter case (one lock on MySQL, two on MariaDB).
     pub fn all_of(
         names: impl IntoIterator<Item = impl TryInto<LockName, Error: Into<NamedLockError>>>,
     ) -> Result<Self, NamedLockError> {
@@ -133,16 +136,18 @@ impl NamedLock {
         Self { slots: Some(slots.into()), ..Self::of(names) }
     }
 
-    /// Sets how long a section waits for the lock. It never waits less. The server keeps the time, so a slow server or network adds to it.
+    /// Sets how long a section waits for the lock. It never waits less. The server keeps the time, so a slow server or
+    /// network adds to it.
     ///
     /// Defaults to [`DEFAULT_TIMEOUT`](Self::DEFAULT_TIMEOUT).
     ///
-    /// Zero tries once and does not wait. The server waits for what is left after the first round trip, rounded up to a whole millisecond; above 49 days, a fraction of a
-    /// second is rounded up, too. More than 31 years means [for ever](Self::wait_forever).
+    /// Zero tries once and does not wait. The server waits for what is left after the first round trip, rounded up to a
+    /// whole millisecond; above 49 days, a fraction of a second is rounded up, too. More than 31 years means [for
+    /// ever](Self::wait_forever).
     ///
-    /// MySQL's `max_execution_time` does not shorten it. If it interrupts a wait of whole seconds, a second statement waits for the
-    /// rest, behind the sessions that have queued since. MariaDB's `max_statement_time` interrupts any longer wait, as
-    /// [`NamedLockError::Interrupted`].
+    /// MySQL's `max_execution_time` does not shorten it. If it interrupts a wait of whole seconds, a second statement
+    /// waits for the rest, behind the sessions that have queued since. MariaDB's `max_statement_time` interrupts any
+    /// longer wait, as [`NamedLockError::Interrupted`].
     ///
     /// ```
     /// # use std::time::Duration;
@@ -176,9 +181,9 @@ impl NamedLock {
 
     /// Waits until the lock is free.
     ///
-    /// The wait ends only with a grant, a deadlock, a `KILL`, a lost connection, or a statement time limit of the session
-    /// ([`NamedLockError::Interrupted`]). That limit is MariaDB's `max_statement_time`; on MySQL, after 49 days, it is
-    /// `max_execution_time`, if set.
+    /// The wait ends only with a grant, a deadlock, a `KILL`, a lost connection, or a statement time limit of the
+    /// session ([`NamedLockError::Interrupted`]). That limit is MariaDB's `max_statement_time`; on MySQL, after 49
+    /// days, it is `max_execution_time`, if set.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;
@@ -193,11 +198,12 @@ impl NamedLock {
     /// Allows the section inside another section over the same lock, on the same connection. Without it, that is
     /// [`NamedLockError::AlreadyHeld`].
     ///
-    /// The inner section runs under the outer section's lock. It neither waits nor releases, and at its end it checks that the lock is
-    /// still held. A lock that a `GET_LOCK` by hand acquired on this session is treated in the same way: it stays held.
+    /// The inner section runs under the outer section's lock. It neither waits nor releases, and at its end it checks
+    /// that the lock is still held. A lock that a `GET_LOCK` by hand acquired on this session is treated in the same
+    /// way: it stays held.
     ///
-    /// It may also run inside a transaction, if the session already holds every name. It neither commits nor rolls back that transaction, and
-    /// its own [`run_transaction`](Self::run_transaction) is a savepoint.
+    /// It may also run inside a transaction, if the session already holds every name. It neither commits nor rolls back
+    /// that transaction, and its own [`run_transaction`](Self::run_transaction) is a savepoint.
     ///
     /// Costs one round trip more. Several locks are acquired one by one, each after such a query.
     ///
@@ -217,19 +223,21 @@ impl NamedLock {
         self
     }
 
-    /// Sets how long the server waits for this client during the section before it closes the session and frees its locks.
+    /// Sets how long the server waits for this client during the section before it closes the session and frees its
+    /// locks.
     ///
     /// Defaults to no limit: the session's own timeouts apply.
     ///
-    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that `KILL QUERY` has interrupted.
-    /// **A healthy closure that sends no statement for this long loses its lock, too**: see [The idle limit](crate::docs::guards#the-idle-limit).
-    /// The session's timeouts are shortened before the acquire and restored after the release. If they can't be
-    /// restored, the session is killed.
+    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that
+    /// `KILL QUERY` has interrupted. **A healthy closure that sends no statement for this long loses its lock, too**:
+    /// see [The idle limit](crate::docs::guards#the-idle-limit). The session's timeouts are shortened before the
+    /// acquire and restored after the release. If they can't be restored, the session is killed.
     ///
-    /// From 1 second to 365 days, in whole seconds; a fraction is cut off. For any other value, running the section fails with
-    /// [`NamedLockError::InvalidIdleLimit`], before any I/O.
+    /// From 1 second to 365 days, in whole seconds; a fraction is cut off. For any other value, running the section
+    /// fails with [`NamedLockError::InvalidIdleLimit`], before any I/O.
     ///
-    /// Costs three round trips more. In a [`NamedLockPool`](crate::pool::NamedLockPool), such a section takes part in no hand-off.
+    /// Costs three round trips more. In a [`NamedLockPool`](crate::pool::NamedLockPool), such a section takes part in
+    /// no hand-off.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -53,11 +53,11 @@ impl Watch {
 
     /// Returns whether a ping has failed in all its repetitions: the session is gone, and its locks with it.
     ///
-    /// Once `true`, it stays `true`. The section then returns [`Lost`](crate::NamedLockError::Lost), even if the session turns out to
-    /// live. So stop computing.
+    /// Once `true`, it stays `true`. The section then returns [`Lost`](crate::NamedLockError::Lost), even if the
+    /// session turns out to live. So stop computing.
     ///
-    /// `false` is no proof: in a network partition, no ping fails. Compare [`silent_for`](Self::silent_for) with the time that
-    /// the server allows.
+    /// `false` is no proof: in a network partition, no ping fails. Compare [`silent_for`](Self::silent_for) with the
+    /// time that the server allows.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         if self.silent_for() >= self.longest_silence {
@@ -85,8 +85,8 @@ impl Watch {
 
     /// Returns how long ago the last successful ping was sent; before the first response, the time since the start.
     ///
-    /// Once this is longer than the session's [`IdleLimit`](crate::IdleLimit), the server may have given the lock to another
-    /// session.
+    /// Once this is longer than the session's [`IdleLimit`](crate::IdleLimit), the server may have given the lock to
+    /// another session.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.start.elapsed().saturating_sub(Duration::from_nanos(self.heard.load(Ordering::Relaxed)))
@@ -111,8 +111,8 @@ impl Watch {
         }
     }
 
-    /// Pings until the sender of `watching` sends a last message or is dropped, or the lock is lost. A ping returns whether the lock is held.
-    /// Returns the message.
+    /// Pings until the sender of `watching` sends a last message or is dropped, or the lock is lost. A ping returns
+    /// whether the lock is held. Returns the message.
     pub(crate) fn ping_while<M, E: Display>(
         &self,
         interval: Duration,
@@ -153,7 +153,8 @@ impl Watch {
         false
     }
 
-    /// Returns the time since the start. Called when a ping is sent, for [`heard`](Self::heard) when it gets a response.
+    /// Returns the time since the start. Called when a ping is sent, for [`heard`](Self::heard) when it gets a
+    /// response.
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
@@ -195,7 +196,8 @@ impl fmt::Debug for Watch {
     }
 }
 
-/// Checks `interval` against the session's `wait_timeout`, and returns the guard with a watch that expires after that time.
+/// Checks `interval` against the session's `wait_timeout`, and returns the guard with a watch that expires after that
+/// time.
 pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
     mut guard: G,
     interval: Duration,

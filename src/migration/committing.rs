@@ -14,8 +14,8 @@ use crate::driver::{
     transaction::{commit, commit_with_retry, roll_back},
 };
 
-/// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record would be lost when the
-/// connection is closed.
+/// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record
+/// would be lost when the connection is closed.
 pub(super) struct Committing<'c, C> {
     pub(super) conn: &'c mut C,
     pub(super) is_galera: bool,
@@ -30,7 +30,8 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
         if self.conn.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
     }
 
-    /// The lock is not known to other Galera nodes, whose DDL aborts a transaction here. So a step that is safe to repeat is retried there.
+    /// The lock is not known to other Galera nodes, whose DDL aborts a transaction here. So a step that is safe to
+    /// repeat is retried there.
     fn retry_on_galera<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let mut pauses = pauses();
         loop {

@@ -26,8 +26,8 @@ use crate::error::NamedLockError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
-    /// The lock was not acquired. No migration has run, and nothing is held. In a section of your own, it may also be that the lock was
-    /// lost: see the [variant](NamedLockError).
+    /// The lock was not acquired. No migration has run, and nothing is held. In a section of your own, it may also be
+    /// that the lock was lost: see the [variant](NamedLockError).
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -35,8 +35,8 @@ pub enum MigrationError {
     #[error("no database is selected on this connection: name the database to migrate in its URL")]
     NoDatabase,
 
-    /// It could not be found out which migrations are pending, for example because `KILL QUERY` interrupted a query of the harness. Nothing has
-    /// run.
+    /// It could not be found out which migrations are pending, for example because `KILL QUERY` interrupted a query of
+    /// the harness. Nothing has run.
     #[error(
         "no migration was run or reverted, because the pending and applied migrations could not be determined: {source}"
     )]
@@ -46,11 +46,11 @@ pub enum MigrationError {
         r#source: Box<dyn Error + Send + Sync>,
     },
 
-    /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL commits each `CREATE`,
-    /// `ALTER` and `DROP` by itself.
+    /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL
+    /// commits each `CREATE`, `ALTER` and `DROP` by itself.
     ///
-    /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has killed the session,
-    /// whose state is unknown. Use a new connection.
+    /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has
+    /// killed the session, whose state is unknown. Use a new connection.
     #[error(
         "migration {name} failed to {step} (version {version}; completed before it: {}), and may be partly applied: \
          {} on a new connection; the cause: {source}",
@@ -87,7 +87,8 @@ impl MigrationError {
         Self::Unplanned { source: source.into() }
     }
 
-    /// Adds the likely reason for a lost connection to the message of the cause. The cause keeps its type, because programs may downcast it.
+    /// Adds the likely reason for a lost connection to the message of the cause. The cause keeps its type, because
+    /// programs may downcast it.
     pub(super) fn mention_idle_limit(&mut self) {
         if let Self::Failed { source, .. } = self
             && let Some(DatabaseError(_, cause)) = source.downcast_mut()
@@ -125,7 +126,8 @@ impl fmt::Display for Step {
     }
 }
 
-/// Undoing a migration of this crate would reset the fencing tokens. A copy of one may have any version, but its error names the table.
+/// Undoing a migration of this crate would reset the fencing tokens. A copy of one may have any version, but its error
+/// names the table.
 fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
     if versions::is_own(version) || cause.to_string().contains("named_lock_") {
         "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \

@@ -27,7 +27,8 @@ use crate::{
     section::log_line::TARGET,
 };
 
-/// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the lock.
+/// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the
+/// lock.
 pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl MigrationSource<C::Backend>) -> bool {
     if status::depth(conn) != Ok(0) {
         return false;

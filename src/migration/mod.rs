@@ -1,8 +1,8 @@
 //! Diesel's migrations, one process at a time. Needs feature `migrations`.
 //!
-//! `diesel_migrations` locks nothing. If several processes start together on an empty database, one migrates and the others fail ("table
-//! already exists"). [`MigrationExt`] runs the migrations under a named lock. It finds out what is pending while it holds the lock, so that
-//! the second process finds nothing to do:
+//! `diesel_migrations` locks nothing. If several processes start together on an empty database, one migrates and the
+//! others fail ("table already exists"). [`MigrationExt`] runs the migrations under a named lock. It finds out what is
+//! pending while it holds the lock, so that the second process finds nothing to do:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -26,8 +26,8 @@
 //!
 //! # A lock, or a harness, of your own
 //!
-//! The functions of this module do the same on any [`MigrationHarness`], and lock nothing. Call them inside a section. With the lock that
-//! `MigrationExt` acquires, and a harness that prints:
+//! The functions of this module do the same on any [`MigrationHarness`], and lock nothing. Call them inside a section.
+//! With the lock that `MigrationExt` acquires, and a harness that prints:
 //!
 //! ```no_run
 //! # use diesel::MysqlConnection;
@@ -48,19 +48,21 @@
 //!
 //! # What a migration leaves in its session
 //!
-//! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled connection would get that.
-//! So after a success, [`MigrationExt`] unlocks tables, and restores the session's system variables and current database. The connection stays
-//! usable. As with Diesel alone, user variables, temporary tables, roles and named locks stay, so a migration must clean those up itself.
+//! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled
+//! connection would get that. So after a success, [`MigrationExt`] unlocks tables, and restores the session's system
+//! variables and current database. The connection stays usable. As with Diesel alone, user variables, temporary tables,
+//! roles and named locks stay, so a migration must clean those up itself.
 //!
-//! If a migration fails or panics, the session is killed: a pool replaces the connection, and you must replace a plain one. The lock of any
-//! section around the call is then lost. The same happens, with a warning in the log, if a setting can't be restored.
+//! If a migration fails or panics, the session is killed: a pool replaces the connection, and you must replace a plain
+//! one. The lock of any section around the call is then lost. The same happens, with a warning in the log, if a setting
+//! can't be restored.
 //!
 //! The functions of this module restore nothing, because they get a harness and not its connection.
 //!
 //! # Two sets of migrations
 //!
-//! Yours and [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`. Their
-//! versions never collide: those of this crate end in `namedlock`, unlike a date. They also sort before every date, so the last
+//! Yours and [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`. Their versions never
+//! collide: those of this crate end in `namedlock`, unlike a date. They also sort before every date, so the last
 //! migration is always one of yours. Run one set after the other, in any order, on the same connection:
 //!
 //! ```no_run
@@ -76,8 +78,9 @@
 //! # }
 //! ```
 //!
-//! To revert or redo the last migration, your own set is enough, also for `diesel migration revert`. To revert **all** of them, Diesel
-//! must know every applied version. Give it both sets as one. (Or copy the SQL of this crate into your own set, instead of all this.)
+//! To revert or redo the last migration, your own set is enough, also for `diesel migration revert`. To revert **all**
+//! of them, Diesel must know every applied version. Give it both sets as one. (Or copy the SQL of this crate into your
+//! own set, instead of all this.)
 //!
 //! ```
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
@@ -97,28 +100,30 @@
 //!
 //! # Batches, and `KILL QUERY`
 //!
-//! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server drops the rest silently.
-//! Then the client waits for the next response, and the server for the next statement. The lock is held until one of them gives up, by default
-//! after 8 hours (`wait_timeout`). Any `batch_execute` of several statements has this fault, on MariaDB and on MySQL, with or without this
-//! crate.
+//! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server
+//! drops the rest silently. Then the client waits for the next response, and the server for the next statement. The
+//! lock is held until one of them gives up, by default after 8 hours (`wait_timeout`). Any `batch_execute` of several
+//! statements has this fault, on MariaDB and on MySQL, with or without this crate.
 //!
-//! So under the lock of [`database_lock`], [`IDLE_LIMIT`] bounds the session's timeouts: the server closes the connection, the migration
-//! fails, and the lock is free. The limit does not affect a statement that runs for longer.
+//! So under the lock of [`database_lock`], [`IDLE_LIMIT`] bounds the session's timeouts: the server closes the
+//! connection, the migration fails, and the lock is free. The limit does not affect a statement that runs for longer.
 //!
 //! # What it does not promise
 //!
-//! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual, "Statements That Cause an
-//!   Implicit Commit"). If a migration fails, or its session dies half-way, a part of it stays. [`MigrationError::Failed`] names the
-//!   version, in this process and in each later one.
-//! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and the server may
-//!   execute it although the client is gone: MariaDB did so to the end, MySQL stopped at the next statement. That session keeps the lock
-//!   until it has ended, so no other process gets in between. If the SQL can run twice (`CREATE TABLE IF NOT EXISTS`), the next process
-//!   then finishes the migration without help.
-//! * **Without autocommit, the functions of this module do not commit** the record of a migration that runs without a transaction
-//!   (`run_in_transaction = false`). Commit after them. [`MigrationExt`] does.
-//! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** Those that it leaves out would run again. Don't set it.
+//! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual,
+//!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, a part of it
+//!   stays. [`MigrationError::Failed`] names the version, in this process and in each later one.
+//! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
+//!   the server may execute it although the client is gone: MariaDB did so to the end, MySQL stopped at the next
+//!   statement. That session keeps the lock until it has ended, so no other process gets in between. If the SQL can run
+//!   twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the migration without help.
+//! * **Without autocommit, the functions of this module do not commit** the record of a migration that runs without a
+//!   transaction (`run_in_transaction = false`). Commit after them. [`MigrationExt`] does.
+//! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** Those that it leaves out would run
+//!   again. Don't set it.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it.
-//! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one migration.
+//! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
+//!   migration.
 
 pub mod any_backend;
 mod committing;
@@ -175,18 +180,21 @@ use crate::{
 /// ```
 pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 
-/// Diesel's migrations under the [lock of the database](database_lock), on plain and pooled connections, and on any other connection that is
-/// a [`MigrationHarness`].
+/// Diesel's migrations under the [lock of the database](database_lock), on plain and pooled connections, and on any
+/// other connection that is a [`MigrationHarness`].
 ///
-/// Each method waits for the lock for at most `timeout`, and logs such a wait at `info`. The time that a migration may run is not limited. While it holds the lock, the
-/// method finds out what there is to do. Each migration is committed when it is done, also in a session without autocommit.
+/// Each method waits for the lock for at most `timeout`, and logs such a wait at `info`. The time that a migration may
+/// run is not limited. While it holds the lock, the method finds out what there is to do. Each migration is committed
+/// when it is done, also in a session without autocommit.
 ///
 /// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
 pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + MigrationHarness<DB> + 'static {
-    /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was faster.
+    /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was
+    /// faster.
     ///
-    /// If nothing is pending, it returns at once, even while another process holds the lock for a long migration of its own.
+    /// If nothing is pending, it returns at once, even while another process holds the lock for a long migration of its
+    /// own.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -311,11 +319,12 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 
 /// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
 ///
-/// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a `KILL QUERY` that interrupts
-/// a [batch](self#batches-and-kill-query).
+/// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a
+/// `KILL QUERY` that interrupts a [batch](self#batches-and-kill-query).
 ///
-/// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection. Begin such a
-/// migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock with a longer limit:
+/// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection.
+/// Begin such a migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock with a longer
+/// limit:
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -331,9 +340,10 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// ```
 pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on different databases don't
-/// wait for each other. Queries the name of the current database, and empties the connection's statement cache: after
-/// `USE`, a cached query of Diesel's harness would still read the migrations of the database before.
+/// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on
+/// different databases don't wait for each other. Queries the name of the current database, and empties the
+/// connection's statement cache: after `USE`, a cached query of Diesel's harness would still read the migrations of the
+/// database before.
 ///
 /// Letter case does not count: `Shop` and `shop`, which are one database on some systems, share the lock. Its
 /// [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
@@ -350,8 +360,9 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server does not respond.
-/// On a connection whose session this crate has killed, as after a failed migration, it returns [`NamedLockError::Broken`].
+/// Returns [`MigrationError::NoDatabase`] if no database is selected, or [`MigrationError::Unplanned`] if the server
+/// does not respond. On a connection whose session this crate has killed, as after a failed migration, it returns
+/// [`NamedLockError::Broken`].
 pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, MigrationError> {
     const PREFIX: &str = "diesel-migrations";
     let database = match ready(current_database::<Blocking, C>(conn)) {

@@ -1,4 +1,5 @@
-//! The names of the locks that permits and shared locks are made of, such as `mail:permit#2`, `mail:permit#wait` and `index:shared#1`.
+//! The names of the locks that permits and shared locks are made of, such as `mail:permit#2`, `mail:permit#wait` and
+//! `index:shared#1`.
 
 use std::fmt;
 
@@ -76,7 +77,8 @@ impl Member {
     }
 }
 
-/// Reads what [`Member::name_in`] has written, also in the lower case of MySQL's lists. `None` if the lock is of no family.
+/// Reads what [`Member::name_in`] has written, also in the lower case of MySQL's lists. `None` if the lock is of no
+/// family.
 pub(crate) fn read_lock_name(lock: &str) -> Option<(LockName, FamilyKind, Member)> {
     let (family, member) = lock.rsplit_once('#')?;
     let member = match member {

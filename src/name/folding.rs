@@ -1,13 +1,13 @@
 //! One spelling for all names that MySQL takes for one lock.
 //!
-//! MySQL folds letter case character by character, by a table of its own. Rust's `char::to_lowercase` covers that table, but
-//! follows the newest Unicode, and so the compiler: if a later version adds the lower case of a letter, the key under which a
-//! fence keeps its tokens would change, and the tokens would start at 1 again. Two programs would also acquire locks in different orders. So the
-//! table is kept here, as of Unicode 17, and never changes. A letter that is added later folds to itself, as it does on a server with an older
-//! table.
+//! MySQL folds letter case character by character, by a table of its own. Rust's `char::to_lowercase` covers that
+//! table, but follows the newest Unicode, and so the compiler: if a later version adds the lower case of a letter, the
+//! key under which a fence keeps its tokens would change, and the tokens would start at 1 again. Two programs would
+//! also acquire locks in different orders. So the table is kept here, as of Unicode 17, and never changes. A letter
+//! that is added later folds to itself, as it does on a server with an older table.
 
-/// From, to, step, and what is added: `char::to_lowercase` of Unicode 17 for all characters that a name may have, its first
-/// character only (`İ` becomes two, of which MySQL keeps the first).
+/// From, to, step, and what is added: `char::to_lowercase` of Unicode 17 for all characters that a name may have, its
+/// first character only (`İ` becomes two, of which MySQL keeps the first).
 #[rustfmt::skip]
 const LOWER: [(u16, u16, u16, i32); 174] = [
     (0x0041, 0x005A, 1, 32), (0x00C0, 0x00D6, 1, 32), (0x00D8, 0x00DE, 1, 32), (0x0100, 0x012E, 2, 1),

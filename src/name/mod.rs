@@ -21,11 +21,11 @@ use self::text::{Text, excerpt};
 
 /// The name of a lock, checked once and cheap to clone.
 ///
-/// A name has 1 to 64 characters, none of them NUL or above U+FFFF (such as emoji). These are the names that both MySQL and MariaDB
-/// accept, and treat as different locks. MySQL refuses the others, and MariaDB cuts a name at a NUL.
+/// A name has 1 to 64 characters, none of them NUL or above U+FFFF (such as emoji). These are the names that both MySQL
+/// and MariaDB accept, and treat as different locks. MySQL refuses the others, and MariaDB cuts a name at a NUL.
 ///
-/// The name reaches the server exactly as given. So a program in another language that calls `GET_LOCK` with the same string uses the
-/// same lock.
+/// The name reaches the server exactly as given. So a program in another language that calls `GET_LOCK` with the same
+/// string uses the same lock.
 ///
 /// ```
 /// use diesel_named_lock::LockName;
@@ -38,9 +38,10 @@ use self::text::{Text, excerpt};
 ///
 /// # What a name does not promise
 ///
-/// * **Letter case.** `Report` and `report` are one lock on MySQL and two on MariaDB. Use lower case, or [`LockName::hashed`].
-/// * **A scope.** Named locks are server-wide. Two applications, or two databases on one server, that use the same name share the
-///   lock. [`LockName::scoped`] prefixes a scope.
+/// * **Letter case.** `Report` and `report` are one lock on MySQL and two on MariaDB. Use lower case, or
+///   [`LockName::hashed`].
+/// * **A scope.** Named locks are server-wide. Two applications, or two databases on one server, that use the same name
+///   share the lock. [`LockName::scoped`] prefixes a scope.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Text);
 
@@ -108,7 +109,8 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns [`InvalidName`] if `name` is empty, has more than 64 characters, or contains NUL or a character above U+FFFF.
+    /// Returns [`InvalidName`] if `name` is empty, has more than 64 characters, or contains NUL or a character above
+    /// U+FFFF.
     pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidName> {
         let name = name.as_ref();
         check(name)?;
@@ -132,7 +134,8 @@ impl LockName {
     ///
     /// # Panics
     ///
-    /// Panics if [`new`](Self::new) would return an error. In a `static` or a `const`, that is an error of the compiler.
+    /// Panics if [`new`](Self::new) would return an error. In a `static` or a `const`, that is an error of the
+    /// compiler.
     #[must_use]
     pub const fn from_static(name: &'static str) -> Self {
         let bytes = name.as_bytes();
@@ -149,9 +152,10 @@ impl LockName {
 
     /// Creates a name from any text of any length.
     ///
-    /// The name is a readable prefix of the text, `#`, and half of its SHA-256 (128 bits) in hexadecimal. The same text gives the same
-    /// name in every version of this crate. Different texts, even if they differ only in letter case, give different names on MySQL and
-    /// on MariaDB, as far as 128 bits go. So [normalize user input](crate::docs::choosing_a_name#names-from-user-input) as your column compares it.
+    /// The name is a readable prefix of the text, `#`, and half of its SHA-256 (128 bits) in hexadecimal. The same text
+    /// gives the same name in every version of this crate. Different texts, even if they differ only in letter case,
+    /// give different names on MySQL and on MariaDB, as far as 128 bits go. So [normalize user
+    /// input](crate::docs::choosing_a_name#names-from-user-input) as your column compares it.
     ///
     /// ```
     /// use diesel_named_lock::LockName;
@@ -184,10 +188,11 @@ impl LockName {
         Self::hashed(&format!("diesel-named-lock {purpose} {} {count} {now}", process::id()))
     }
 
-    /// Creates the name `scope:name`. The scope is, for example, the application or the database, since named locks are server-wide.
+    /// Creates the name `scope:name`. The scope is, for example, the application or the database, since named locks are
+    /// server-wide.
     ///
-    /// Different pairs give different names. Pairs that differ only in letter case are one lock on MySQL. To scope a long name, hash both:
-    /// `LockName::hashed(&format!("shop:{title}"))`.
+    /// Different pairs give different names. Pairs that differ only in letter case are one lock on MySQL. To scope a
+    /// long name, hash both: `LockName::hashed(&format!("shop:{title}"))`.
     ///
     /// ```
     /// use diesel_named_lock::LockName;
@@ -198,8 +203,8 @@ impl LockName {
     ///
     /// # Errors
     ///
-    /// Returns [`InvalidName`] if `scope` is empty or contains `:`, if `name` is empty, or if the result is not a valid name. The 64
-    /// characters include the scope and `:`.
+    /// Returns [`InvalidName`] if `scope` is empty or contains `:`, if `name` is empty, or if the result is not a valid
+    /// name. The 64 characters include the scope and `:`.
     pub fn scoped(scope: &str, name: &str) -> Result<Self, InvalidName> {
         if scope.is_empty() || scope.contains(':') {
             return Err(InvalidName::Scope { scope: scope.to_owned() });

@@ -4,7 +4,8 @@ use std::{fmt, slice, sync::Arc};
 
 use super::{InvalidName, LockName, in_locking_order};
 
-/// At least one name, each once, in the order in which they are acquired. Cheap to clone. A single name, the usual case, allocates nothing.
+/// At least one name, each once, in the order in which they are acquired. Cheap to clone. A single name, the usual
+/// case, allocates nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Names {
     One(LockName),

@@ -54,8 +54,8 @@ impl Slots {
 
     /// Returns the turnstile and the slots as the names of one section, in the order in which it acquires them.
     ///
-    /// A writer takes the last slot first. Readers seldom hold it, so they can tell a writer that waits from a reader that passes the
-    /// turnstile. Behind the turnstile, the order can't cause a deadlock.
+    /// A writer takes the last slot first. Readers seldom hold it, so they can tell a writer that waits from a reader
+    /// that passes the turnstile. Behind the turnstile, the order can't cause a deadlock.
     pub(crate) fn all_names(&self) -> Names {
         let mut names = self.names.to_vec();
         if self.kind == FamilyKind::Shared {

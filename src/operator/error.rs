@@ -4,8 +4,8 @@ use crate::{name::LockName, session::ConnectionId};
 
 type Diesel = diesel::result::Error;
 
-/// The error of [`named_locks`](crate::operator::named_locks) and [`break_lock`](crate::operator::break_lock), with the statement that an
-/// administrator of the server has to run.
+/// The error of [`named_locks`](crate::operator::named_locks) and [`break_lock`](crate::operator::break_lock), with the
+/// statement that an administrator of the server has to run.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -23,7 +23,8 @@ type Diesel = diesel::result::Error;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperatorError {
-    /// The server does not list its named locks: a plugin is missing, or a part of the Performance Schema is switched off.
+    /// The server does not list its named locks: a plugin is missing, or a part of the Performance Schema is switched
+    /// off.
     #[error("list of named locks is not available on this server, because {reason}: {remedy}")]
     #[non_exhaustive]
     ListUnavailable {

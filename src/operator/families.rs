@@ -12,8 +12,8 @@ use crate::{
     session::SessionInfo,
 };
 
-/// The named locks of a server, with those of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put together. Returned by
-/// [`NamedLocks::grouped`].
+/// The named locks of a server, with those of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put
+/// together. Returned by [`NamedLocks::grouped`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct GroupedLocks {
@@ -30,17 +30,18 @@ pub struct GroupedLocks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockFamily {
-    /// The name that [`Permits::new`](crate::permits::Permits::new) or [`SharedLock::new`] got, such as `mail`. MySQL lists it in lower case.
+    /// The name that [`Permits::new`](crate::permits::Permits::new) or [`SharedLock::new`] got, such as `mail`. MySQL
+    /// lists it in lower case.
     pub name: LockName,
     /// What it is.
     pub kind: FamilyKind,
     /// The sessions that hold permits, or the lock. The holder of the lowest number comes first.
     pub holders: Vec<FamilyHolder>,
-    /// The session whose turn it is. It waits for those in `holders`, and may have some of the permits that it wants. So may a session that
-    /// wants a shared lock exclusively.
+    /// The session whose turn it is. It waits for those in `holders`, and may have some of the permits that it wants.
+    /// So may a session that wants a shared lock exclusively.
     pub first_in_line: Option<FamilyHolder>,
-    /// The sessions that wait behind it, in the order in which they came. On MariaDB without the Performance Schema, they are in
-    /// [`GroupedLocks::unassigned_waiters`].
+    /// The sessions that wait behind it, in the order in which they came. On MariaDB without the Performance Schema,
+    /// they are in [`GroupedLocks::unassigned_waiters`].
     pub waiters: Vec<SessionInfo>,
 }
 
@@ -50,10 +51,12 @@ pub struct LockFamily {
 pub struct FamilyHolder {
     /// The session.
     pub session: SessionInfo,
-    /// One of the server's locks that it holds, such as `mail:permit#2`, for [`break_lock`](fn@crate::operator::break_lock). If it is first
-    /// in line or holds all of them, that is the turnstile, such as `mail:permit#wait`.
+    /// One of the server's locks that it holds, such as `mail:permit#2`, for
+    /// [`break_lock`](fn@crate::operator::break_lock). If it is first in line or holds all of them, that is the
+    /// turnstile, such as `mail:permit#wait`.
     pub lock: LockName,
-    /// The numbers of its permits, or of its places in a shared lock, starting at 1. Number 2 is the server's lock `mail:permit#2`.
+    /// The numbers of its permits, or of its places in a shared lock, starting at 1. Number 2 is the server's lock
+    /// `mail:permit#2`.
     pub numbers: Vec<u32>,
     /// Whether it holds a shared lock exclusively.
     pub is_exclusive: bool,
@@ -62,10 +65,11 @@ pub struct FamilyHolder {
 }
 
 impl NamedLocks {
-    /// Returns the same list, with the locks of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put together.
+    /// Returns the same list, with the locks of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put
+    /// together.
     ///
-    /// In [`locks`](Self::locks), each permit that is held is a lock, and an exclusive section holds 65. The text (`{}`) of [`NamedLocks`] is
-    /// grouped, too.
+    /// In [`locks`](Self::locks), each permit that is held is a lock, and an exclusive section holds 65. The text
+    /// (`{}`) of [`NamedLocks`] is grouped, too.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -81,7 +85,8 @@ impl NamedLocks {
     ///
     /// # What it does not promise
     ///
-    /// * A lock is known by its name only. If another program has named a lock `mail:permit#2`, it is shown as a permit.
+    /// * A lock is known by its name only. If another program has named a lock `mail:permit#2`, it is shown as a
+    ///   permit.
     /// * The server does not know how many permits there are. Only those that are held are listed.
     #[must_use]
     pub fn grouped(&self) -> GroupedLocks {

@@ -1,4 +1,5 @@
-//! For operators: who holds which lock, whether named locks are safe on a server, and killing the session that holds one.
+//! For operators: who holds which lock, whether named locks are safe on a server, and killing the session that holds
+//! one.
 //!
 //! For the connections of `diesel-async`, the same is in `nonblocking::operator`.
 

@@ -4,7 +4,8 @@ use std::{fmt, time::Duration};
 
 use crate::{name::folded, session::SessionInfo};
 
-/// The named locks of a server, returned by [`named_locks`](super::named_locks()). Its text has a line for each session.
+/// The named locks of a server, returned by [`named_locks`](super::named_locks()). Its text has a line for each
+/// session.
 ///
 /// Permits and shared locks are several of the server's locks: [`grouped`](Self::grouped) puts them together.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -12,8 +13,8 @@ use crate::{name::folded, session::SessionInfo};
 pub struct NamedLocks {
     /// The locks that are held or waited for, by name: each as the server has it.
     pub locks: Vec<LockState>,
-    /// Sessions that wait for a named lock, if the server does not say for which one: MariaDB without the Performance Schema. The
-    /// session that has waited longest comes first.
+    /// Sessions that wait for a named lock, if the server does not say for which one: MariaDB without the Performance
+    /// Schema. The session that has waited longest comes first.
     pub unassigned_waiters: Vec<SessionInfo>,
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "use `unassigned_waiters`")]
@@ -28,8 +29,8 @@ pub struct LockState {
     pub name: String,
     /// The session that holds it. `None` in the moment between two holders.
     pub holder: Option<SessionInfo>,
-    /// For how long it has been held. `None` if the server does not say. MySQL and MariaDB's Performance Schema never say it. MariaDB's
-    /// plugin says it in newer versions (seen in 10.11.19).
+    /// For how long it has been held. `None` if the server does not say. MySQL and MariaDB's Performance Schema never
+    /// say it. MariaDB's plugin says it in newer versions (seen in 10.11.19).
     pub held_for: Option<Duration>,
     /// The sessions that wait for it, in the order in which they came.
     pub waiters: Vec<SessionInfo>,
@@ -76,7 +77,8 @@ impl NamedLocks {
         self.locks.iter().filter(move |lock| folded(&lock.name).starts_with(&prefix))
     }
 
-    /// Returns the locks of a scope, which [`LockName::scoped`](crate::LockName::scoped) names `scope:…`, ignoring letter case.
+    /// Returns the locks of a scope, which [`LockName::scoped`](crate::LockName::scoped) names `scope:…`, ignoring
+    /// letter case.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

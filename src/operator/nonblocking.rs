@@ -56,8 +56,8 @@ pub fn holder<C: AnyConnection>(
     }
 }
 
-/// Returns the sessions that hold this lock at this moment, each once, like [`NamedLock::holders`](crate::NamedLock::holders). It is empty if
-/// the lock is free.
+/// Returns the sessions that hold this lock at this moment, each once, like
+/// [`NamedLock::holders`](crate::NamedLock::holders). It is empty if the lock is free.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -104,8 +104,8 @@ pub fn holders<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if this account may not
-/// see all of them. It never returns an empty list instead.
+/// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if
+/// this account may not see all of them. It never returns an empty list instead.
 pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
@@ -114,11 +114,11 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
     }
 }
 
-/// Kills the session that holds the named lock, and returns its description. Returns `None` if no session was killed: none held the lock, or
-/// its holder released it first.
+/// Kills the session that holds the named lock, and returns its description. Returns `None` if no session was killed:
+/// none held the lock, or its holder released it first.
 ///
-/// **For an operator, and dangerous.** [`break_lock`](fn@crate::operator::break_lock) says why, and what it does not promise. If the future
-/// is dropped, the session may have been killed or not.
+/// **For an operator, and dangerous.** [`break_lock`](fn@crate::operator::break_lock) says why, and what it does not
+/// promise. If the future is dropped, the session may have been killed or not.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -137,7 +137,8 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
 ///
 /// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. Nothing was done.
 /// * Returns [`OperatorError::Denied`], after a second, if this account may not kill the session.
-/// * Returns [`OperatorError::Database`] if the session still still holds the lock ten seconds after `KILL`. It may be rolling back. Try again.
+/// * Returns [`OperatorError::Database`] if the session still still holds the lock ten seconds after `KILL`. It may be
+///   rolling back. Try again.
 pub fn break_lock<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
@@ -149,7 +150,8 @@ pub fn break_lock<C: AnyConnection>(
     }
 }
 
-/// Kills this session if it holds the named lock, and returns whether it did, like [`kill_holder`](fn@crate::operator::kill_holder).
+/// Kills this session if it holds the named lock, and returns whether it did, like
+/// [`kill_holder`](fn@crate::operator::kill_holder).
 ///
 /// If the future is dropped, the session may have been killed or not.
 ///

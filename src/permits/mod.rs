@@ -34,41 +34,46 @@ use crate::{
 ///
 /// # How it works
 ///
-/// Permits of the name `mail` are the named locks `mail:permit#1`, `mail:permit#2` and so on, one for each permit, and `mail:permit#wait`, the
-/// turnstile, in which sections wait for their turn. The server serves them first come, first served. A permit is a lock of a session, so it
-/// can't leak: if a process dies, the server frees its permit at once.
+/// Permits of the name `mail` are the named locks `mail:permit#1`, `mail:permit#2` and so on, one for each permit, and
+/// `mail:permit#wait`, the turnstile, in which sections wait for their turn. The server serves them first come, first
+/// served. A permit is a lock of a session, so it can't leak: if a process dies, the server frees its permit at once.
 ///
-/// A section has its permit until its end, and learns the truth as with any lock: `Ok`, or [`Lost`](NamedLockError::Lost). Log lines and errors
-/// have the name of the lock that they are about, such as `mail:permit#2`; [`AlreadyHeld`](NamedLockError::AlreadyHeld), and errors of the queue
-/// of a pool, have the common name, `mail:permit`. The names are the same in all versions of this crate.
+/// A section has its permit until its end, and learns the truth as with any lock: `Ok`, or
+/// [`Lost`](NamedLockError::Lost). Log lines and errors have the name of the lock that they are about, such as
+/// `mail:permit#2`; [`AlreadyHeld`](NamedLockError::AlreadyHeld), and errors of the queue of a pool, have the common
+/// name, `mail:permit`. The names are the same in all versions of this crate.
 ///
-/// [`NamedLock::holders`] returns the sessions that hold permits. [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists them, and
-/// those that wait, for all names.
+/// [`NamedLock::holders`] returns the sessions that hold permits.
+/// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists them, and those that wait, for all names.
 ///
 /// # What it costs
 ///
-/// A permit that is free costs two round trips, as a lock does. If none is free, the section that is first in line asks for one again and again,
-/// in a statement that lasts from 1 ms to 50 ms on the server: at most some 20 statements a second and name, by one session at a
-/// time. The sections behind it wait in the server's queue, as for any lock. So a permit that becomes free is acquired after 50 ms at most, and
-/// after a few milliseconds if sections are short.
+/// A permit that is free costs two round trips, as a lock does. If none is free, the section that is first in line asks
+/// for one again and again, in a statement that lasts from 1 ms to 50 ms on the server: at most some 20 statements a
+/// second and name, by one session at a time. The sections behind it wait in the server's queue, as for any lock. So a
+/// permit that becomes free is acquired after 50 ms at most, and after a few milliseconds if sections are short.
 ///
-/// In a [`NamedLockPool`](crate::pool::NamedLockPool), one thread of the process asks for a permit at a time. The others wait for it without a
-/// connection. A permit is not handed off to the next thread: each section acquires its own.
+/// In a [`NamedLockPool`](crate::pool::NamedLockPool), one thread of the process asks for a permit at a time. The
+/// others wait for it without a connection. A permit is not handed off to the next thread: each section acquires its
+/// own.
 ///
 /// `permit()` allocates a name for each permit. Keep what it returns, if that matters.
 ///
 /// # What it does not promise
 ///
-/// * **Every program must use the same number.** If one uses 3 and another 5, up to 5 sections run at once. The program with
-///   the smaller number logs a warning when it sees that.
-/// * A session has one permit of a name, or one [`permits`](Self::permits) of several. A section inside another one, on the same connection, is
-///   [`AlreadyHeld`](NamedLockError::AlreadyHeld), unless it needs one permit and is [`reentrant`](NamedLock::reentrant). On another
-///   connection it acquires another permit, so that sections inside each other may wait for each other until they time out.
-/// * MySQL finds no deadlock with a session that is first in line for a permit: it ends by a timeout. MariaDB may report a
-///   [`Deadlock`](NamedLockError::Deadlock), of this session or of one that waits for another lock, although another permit would become free.
-/// * A section that does not wait may take up to a second if a permit is free, but another section is just acquiring one and is slow. After
-///   that, it fails.
-/// * A client that is first in line and stops (`SIGSTOP`, a debugger) holds up those behind it, although a permit may be free.
+/// * **Every program must use the same number.** If one uses 3 and another 5, up to 5 sections run at once. The program
+///   with the smaller number logs a warning when it sees that.
+/// * A session has one permit of a name, or one [`permits`](Self::permits) of several. A section inside another one, on
+///   the same connection, is [`AlreadyHeld`](NamedLockError::AlreadyHeld), unless it needs one permit and is
+///   [`reentrant`](NamedLock::reentrant). On another connection it acquires another permit, so that sections inside
+///   each other may wait for each other until they time out.
+/// * MySQL finds no deadlock with a session that is first in line for a permit: it ends by a timeout. MariaDB may
+///   report a [`Deadlock`](NamedLockError::Deadlock), of this session or of one that waits for another lock, although
+///   another permit would become free.
+/// * A section that does not wait may take up to a second if a permit is free, but another section is just acquiring
+///   one and is slow. After that, it fails.
+/// * A client that is first in line and stops (`SIGSTOP`, a debugger) holds up those behind it, although a permit may
+///   be free.
 /// * A [`NamedLock`] of the same name is another lock.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Permits {
@@ -87,8 +92,8 @@ impl Permits {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidPermits`] if `count` is 0 or more than 64, or if the name has more than 52 characters. Returns
-    /// [`NamedLockError::InvalidName`] if the name is not valid.
+    /// Returns [`NamedLockError::InvalidPermits`] if `count` is 0 or more than 64, or if the name has more than 52
+    /// characters. Returns [`NamedLockError::InvalidName`] if the name is not valid.
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>, count: u32) -> Result<Self, NamedLockError> {
         let name = short_name(name)?;
         if count == 0 || count > Self::MAX_COUNT {
@@ -116,16 +121,16 @@ impl Permits {
 
     /// Returns the lock of a section that acquires one permit.
     ///
-    /// Its [`names`](NamedLock::names) are one name, `name:permit`, by which events and queues of a pool know it. A guard's names are those that
-    /// it holds, such as `name:permit#2`.
+    /// Its [`names`](NamedLock::names) are one name, `name:permit`, by which events and queues of a pool know it. A
+    /// guard's names are those that it holds, such as `name:permit#2`.
     pub fn permit(&self) -> NamedLock {
         self.some(1)
     }
 
     /// Returns the lock of a section that acquires several permits, all or none: for work that weighs more.
     ///
-    /// Costs a round trip for each permit more than one. The section keeps its turn until it has all of them, so it is not starved by
-    /// sections that need fewer.
+    /// Costs a round trip for each permit more than one. The section keeps its turn until it has all of them, so it is
+    /// not starved by sections that need fewer.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -177,26 +182,30 @@ impl Permits {
 ///
 /// # How it works
 ///
-/// A lock of the name `index` is the named locks `index:shared#1` to `index:shared#64`, and `index:shared#wait`, the turnstile. A shared
-/// section is a [permit](Permits): it passes the turnstile and holds one of the 64. An exclusive section holds the turnstile, which
-/// lets nobody else in, and then waits until it holds all 64. All of them are served first come, first served: neither kind starves the other.
+/// A lock of the name `index` is the named locks `index:shared#1` to `index:shared#64`, and `index:shared#wait`, the
+/// turnstile. A shared section is a [permit](Permits): it passes the turnstile and holds one of the 64. An exclusive
+/// section holds the turnstile, which lets nobody else in, and then waits until it holds all 64. All of them are served
+/// first come, first served: neither kind starves the other.
 ///
 /// # What it costs
 ///
-/// A shared section that finds the lock free costs two round trips. An exclusive one costs 14: it acquires and releases ten locks in a
-/// statement. If it must wait, it costs some more, and waits in the server's queue only. So does a shared section, if the lock is held
-/// exclusively.
+/// A shared section that finds the lock free costs two round trips. An exclusive one costs 14: it acquires and releases
+/// ten locks in a statement. If it must wait, it costs some more, and waits in the server's queue only. So does a
+/// shared section, if the lock is held exclusively.
 ///
 /// # What it does not promise
 ///
 /// * At most 64 sections share the lock. One more waits, and everything behind it.
-/// * There is no upgrade: an exclusive section inside a shared one, on the same connection, is [`AlreadyHeld`](NamedLockError::AlreadyHeld), at
-///   once. Two sections that both wait to upgrade would wait for each other. End the shared section, begin an exclusive one, and look again at
-///   what you have read. **In a pool, an exclusive section inside a shared one has another connection**: it waits for its own thread until the
-///   timeout, and everybody behind it waits, too.
-/// * If a client dies while it waits to be exclusive, those behind it wait for up to a second longer: the server notices it once a second.
+/// * There is no upgrade: an exclusive section inside a shared one, on the same connection, is
+///   [`AlreadyHeld`](NamedLockError::AlreadyHeld), at once. Two sections that both wait to upgrade would wait for each
+///   other. End the shared section, begin an exclusive one, and look again at what you have read. **In a pool, an
+///   exclusive section inside a shared one has another connection**: it waits for its own thread until the timeout, and
+///   everybody behind it waits, too.
+/// * If a client dies while it waits to be exclusive, those behind it wait for up to a second longer: the server
+///   notices it once a second.
 /// * There is no downgrade. Between an exclusive section and a shared one, another exclusive section may come.
-/// * [What permits do not promise](Permits#what-it-does-not-promise), but for their number, which is the same in all programs.
+/// * [What permits do not promise](Permits#what-it-does-not-promise), but for their number, which is the same in all
+///   programs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SharedLock {
     name: LockName,
@@ -213,8 +222,8 @@ impl SharedLock {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidPermits`] if the name has more than 52 characters. Returns [`NamedLockError::InvalidName`] if the
-    /// name is not valid.
+    /// Returns [`NamedLockError::InvalidPermits`] if the name has more than 52 characters. Returns
+    /// [`NamedLockError::InvalidName`] if the name is not valid.
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<Self, NamedLockError> {
         Ok(Self { name: short_name(name)? })
     }

@@ -4,11 +4,13 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{error::NamedLockError, name::LockName};
 
-/// Receives the events of the sections of a [`NamedLockPool`](crate::pool::NamedLockPool). By default, every method does nothing.
+/// Receives the events of the sections of a [`NamedLockPool`](crate::pool::NamedLockPool). By default, every method
+/// does nothing.
 ///
-/// Methods are called on the thread of the section. Except in [`handle_waited`](Self::handle_waited), the section holds nothing any more, and
-/// the next thread may already have its turn. A panic in a method reaches the caller of the section, and leaves no lock behind. No end event
-/// is sent if the section panics. No event at all is sent if acquiring fails for any reason other than a timeout.
+/// Methods are called on the thread of the section. Except in [`handle_waited`](Self::handle_waited), the section holds
+/// nothing any more, and the next thread may already have its turn. A panic in a method reaches the caller of the
+/// section, and leaves no lock behind. No end event is sent if the section panics. No event at all is sent if acquiring
+/// fails for any reason other than a timeout.
 ///
 /// ```
 /// use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,19 +30,23 @@ use crate::{error::NamedLockError, name::LockName};
 /// ```
 #[allow(unused_variables)]
 pub trait HandleLockEvent: fmt::Debug + Send + Sync + 'static {
-    /// A section has acquired its lock and is about to run its closure. **The lock is held during this call**, so be quick.
+    /// A section has acquired its lock and is about to run its closure. **The lock is held during this call**, so be
+    /// quick.
     fn handle_waited(&self, event: WaitedEvent<'_>) {}
 
     /// A section has ended, and held its lock to the end.
     fn handle_held(&self, event: HeldEvent<'_>) {}
 
-    /// A section has ended and handed off its lock to the next thread. Called in addition to [`handle_held`](Self::handle_held).
+    /// A section has ended and handed off its lock to the next thread. Called in addition to
+    /// [`handle_held`](Self::handle_held).
     fn handle_handed_off(&self, event: HandedOffEvent<'_>) {}
 
-    /// A section did not get its lock in time, and its closure has not run. For `try_with_named_lock`, the lock was not free.
+    /// A section did not get its lock in time, and its closure has not run. For `try_with_named_lock`, the lock was not
+    /// free.
     fn handle_timed_out(&self, event: TimedOutEvent<'_>) {}
 
-    /// A section has run its closure, but has lost its lock or a transaction. Called instead of [`handle_held`](Self::handle_held).
+    /// A section has run its closure, but has lost its lock or a transaction. Called instead of
+    /// [`handle_held`](Self::handle_held).
     fn handle_lost(&self, event: LostEvent<'_>) {}
 }
 
@@ -112,8 +118,8 @@ pub struct HandedOffEvent<'a> {
 pub struct TimedOutEvent<'a> {
     /// The section's locks.
     pub names: &'a [LockName],
-    /// The error that the caller gets, or would get: [`Timeout`](NamedLockError::Timeout), which says where the time went, or
-    /// [`NoConnection`](NamedLockError::NoConnection).
+    /// The error that the caller gets, or would get: [`Timeout`](NamedLockError::Timeout), which says where the time
+    /// went, or [`NoConnection`](NamedLockError::NoConnection).
     pub error: &'a NamedLockError,
 }
 

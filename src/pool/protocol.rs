@@ -69,7 +69,8 @@ impl Waited {
     }
 }
 
-/// Returns how long a checkout may take. A section that does not wait for the lock still waits for a connection, as long as its pool does.
+/// Returns how long a checkout may take. A section that does not wait for the lock still waits for a connection, as
+/// long as its pool does.
 pub(crate) fn checkout_limit(deadline: Deadline, of_pool: Duration) -> Duration {
     if deadline.waits() { deadline.at_most(of_pool) } else { of_pool }
 }

@@ -1,12 +1,14 @@
-//! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by `tests/models/queue`.
+//! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by
+//! `tests/models/queue`.
 //!
-//! A lock that is handed off from section to section is held by one session, which acquires it once. If the server says that this session
-//! holds the lock, then the session has held it since the grant. So one response proves all hand-offs before it.
+//! A lock that is handed off from section to section is held by one session, which acquires it once. If the server says
+//! that this session holds the lock, then the session has held it since the grant. So one response proves all hand-offs
+//! before it.
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 
-/// The hand-offs of a lock since the server granted it. The section that holds the lock owns this value. When it is dropped, unproven hand-offs
-/// can never be proven.
+/// The hand-offs of a lock since the server granted it. The section that holds the lock owns this value. When it is
+/// dropped, unproven hand-offs can never be proven.
 pub(crate) struct Group<S>(Arc<Shared<S>>);
 
 /// A section that has handed off the lock.
@@ -51,7 +53,8 @@ impl<S> Group<S> {
         state.joined - state.proven
     }
 
-    /// Called when the server has said that the session holds the lock, or held it until the release that the server has just confirmed.
+    /// Called when the server has said that the session holds the lock, or held it until the release that the server
+    /// has just confirmed.
     pub(crate) fn prove(&self) {
         let state = lock(&self.0.state);
         let joined = state.joined;
@@ -63,8 +66,8 @@ impl<S> Group<S> {
         lock(&self.0.state).is_releasing = true;
     }
 
-    /// Ends the group when the lock was released. `was_held`: whether the server has confirmed that it was held until then. To be called
-    /// before the session can acquire the lock anew, which would prove nothing.
+    /// Ends the group when the lock was released. `was_held`: whether the server has confirmed that it was held until
+    /// then. To be called before the session can acquire the lock anew, which would prove nothing.
     pub(crate) fn end(self, was_held: bool) {
         if was_held {
             self.prove();
@@ -84,8 +87,8 @@ impl<S> Member<S> {
         &self.group.holder
     }
 
-    /// Waits until it is known whether the lock was held to the end. Returns `Some(false)` if that can no longer be proven, and `None` if it is not
-    /// known at the deadline.
+    /// Waits until it is known whether the lock was held to the end. Returns `Some(false)` if that can no longer be
+    /// proven, and `None` if it is not known at the deadline.
     pub(crate) fn wait(&self, deadline: Deadline) -> Option<bool> {
         let mut state = lock(&self.group.state);
         let mut timed_out = false;
@@ -103,13 +106,14 @@ impl<S> Member<S> {
         }
     }
 
-    /// Called when the server has said, after this section's end, that the session holds the lock. After the end of the group that proves
-    /// nothing: the session may have acquired the lock anew.
+    /// Called when the server has said, after this section's end, that the session holds the lock. After the end of the
+    /// group that proves nothing: the session may have acquired the lock anew.
     pub(crate) fn prove(&self) {
         self.group.prove(lock(&self.group.state), self.number);
     }
 
-    /// Called when the server has said, after this section's end, that the session does not hold the lock. Unless it was released, it is lost.
+    /// Called when the server has said, after this section's end, that the session does not hold the lock. Unless it
+    /// was released, it is lost.
     pub(crate) fn disprove(&self) {
         let mut state = lock(&self.group.state);
         state.has_ended |= !state.is_releasing;

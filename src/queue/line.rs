@@ -1,4 +1,5 @@
-//! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by `tests/models/queue`.
+//! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by
+//! `tests/models/queue`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,7 +69,8 @@ pub(crate) enum NoTurn {
 }
 
 impl<K: Eq + Hash + Clone, B> Queue<K, B> {
-    /// Waits for the turn, with which a hand-off may come. `takes_hand_off` says whether this thread can use a hand-off.
+    /// Waits for the turn, with which a hand-off may come. `takes_hand_off` says whether this thread can use a
+    /// hand-off.
     pub(crate) fn enter(
         &self,
         key: &K,
@@ -201,7 +203,8 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
         if self.by_key.values().all(|line| line.turn != Some(me)) {
             return Ok(());
         }
-        // This ends, because a thread waits in one line at most, and the threads that are already in line are in no deadlock.
+        // This ends, because a thread waits in one line at most, and the threads that are already in line are in no
+        // deadlock.
         while let Some(line) = in_front.and_then(|who| self.by_key.values().find(|line| line.has_waiting(who))) {
             in_front = line.turn;
             if in_front == Some(me) {
@@ -222,7 +225,8 @@ impl<B, W: Waits> Line<B, W> {
     }
 }
 
-/// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn, with the hand-off.
+/// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn,
+/// with the hand-off.
 pub(crate) struct Place<K: Eq + Hash + Clone, B, W: Waits> {
     queue: Queue<K, B, W>,
     key: K,
@@ -313,7 +317,8 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
 }
 
 impl<K: Eq + Hash + Clone, B> Turn<K, B> {
-    /// Lets the next thread take the turn away after this time. That is safe, since the server still decides who holds the lock.
+    /// Lets the next thread take the turn away after this time. That is safe, since the server still decides who holds
+    /// the lock.
     pub(crate) fn expire_at(&self, expiry: Deadline) {
         self.with_line(|line| line.expiry = Some(expiry));
     }

@@ -16,7 +16,8 @@ pub(super) fn has_passed(deadline: Deadline) -> bool {
     deadline.is_some_and(|deadline| deadline <= Instant::now())
 }
 
-/// Waits for a notice, and for a second at most, since nothing announces that a turn has expired. Returns `true` if the deadline has passed.
+/// Waits for a notice, and for a second at most, since nothing announces that a turn has expired. Returns `true` if the
+/// deadline has passed.
 pub(super) fn wait<'m, T>(notice: &Condvar, guard: MutexGuard<'m, T>, deadline: Deadline) -> (MutexGuard<'m, T>, bool) {
     let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
     let (guard, _) =

@@ -9,7 +9,8 @@ use crate::time::Deadline;
 
 /// A task in line awaits its turn, and leaves the line if its future is dropped.
 ///
-/// Each entry is independent: a task may run several sections concurrently, so one of them does not necessarily wait for another.
+/// Each entry is independent: a task may run several sections concurrently, so one of them does not necessarily wait
+/// for another.
 pub(crate) struct Tasks;
 
 impl Waits for Tasks {

@@ -1,6 +1,7 @@
 //! Limits the sections of a process to what its pools can serve.
 //!
-//! A section checks out from all pools at once. Without a limit, many sections would each get some connections and wait for the others.
+//! A section checks out from all pools at once. Without a limit, many sections would each get some connections and wait
+//! for the others.
 
 use std::{
     sync::{Arc, Condvar, Mutex, PoisonError},
@@ -33,7 +34,8 @@ impl Capacity {
         Arc::new(Self { free: Mutex::new(size), spare: u32::from(size >= 4), freed: Condvar::new() })
     }
 
-    /// Takes the spare share only if no other becomes free for long, since the application may need all connections at once.
+    /// Takes the spare share only if no other becomes free for long, since the application may need all connections at
+    /// once.
     pub(super) fn admit(self: &Arc<Self>, turn: Turn, timeout: Duration) -> Option<Arc<Admission>> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         for (kept, time) in [(self.spare, timeout.min(SPARE_AFTER)), (0, timeout.saturating_sub(SPARE_AFTER))] {

@@ -1,4 +1,5 @@
-//! One attempt at the lock: sends the requests of the [protocol](super::protocol) to the nodes, and collects their responses.
+//! One attempt at the lock: sends the requests of the [protocol](super::protocol) to the nodes, and collects their
+//! responses.
 
 use std::{
     sync::{Arc, Weak},
@@ -159,10 +160,11 @@ where
         }
     }
 
-    /// Lends the connection of the home, or of the next member if the home has just been lost, with the number of its node.
+    /// Lends the connection of the home, or of the next member if the home has just been lost, with the number of its
+    /// node.
     ///
-    /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is old, the node is queried
-    /// again before its connection is lent.
+    /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is
+    /// old, the node is queried again before its connection is lent.
     pub(super) fn lend(&mut self) -> Option<(usize, Box<Guard<M>>)> {
         let mut known: NodeSet = self.all().iter().filter(|node| self.parts[*node].is_known()).collect();
         while let Some(node) = self.home(known) {
@@ -242,8 +244,8 @@ where
         self.members().present().iter().map(|node| self.nodes.all[node].name.as_str()).collect()
     }
 
-    /// The node whose connection the closure gets: the one that was chosen, or else the first on which it can write. If that is none of the
-    /// nodes that are `known`, one that may be.
+    /// The node whose connection the closure gets: the one that was chosen, or else the first on which it can write. If
+    /// that is none of the nodes that are `known`, one that may be.
     fn home(&self, known: NodeSet) -> Option<usize> {
         let present = self.members().present();
         let can_write = |node: &usize| self.parts[*node].found.as_ref().is_some_and(|found| !found.is_read_only);
@@ -329,7 +331,8 @@ where
                     self.note(node, reply)
                 }
                 None if !self.links.late().is_empty() => self.give_up(self.links.late()),
-                // A connection that waits for the lock can't be told from one whose server is silent, but by other connections.
+                // A connection that waits for the lock can't be told from one whose server is silent, but by other
+                // connections.
                 None if order == Order::Wait => {
                     let pending = self.protocol.pending().iter();
                     self.give_up(pending.filter(|node| !self.nodes.all[*node].seems_alive()).collect())

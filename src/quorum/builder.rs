@@ -27,14 +27,15 @@ where
 
     /// Adds a node: a server with this name, and a pool that leads to it.
     ///
-    /// All programs must give the same names to the same servers. The names decide the order in which nodes are queried.
+    /// All programs must give the same names to the same servers. The names decide the order in which nodes are
+    /// queried.
     ///
-    /// A section needs a connection of each pool while it waits for the lock and while it holds it, and now and then another one of its
-    /// home, and of a node that it waits for. So each pool must be larger than the number of sections, over different locks, that wait or run at
-    /// once.
+    /// A section needs a connection of each pool while it waits for the lock and while it holds it, and now and then
+    /// another one of its home, and of a node that it waits for. So each pool must be larger than the number of
+    /// sections, over different locks, that wait or run at once.
     ///
-    /// During an outage, r2d2 itself pauses between its tries to connect, for up to half of the pool's `connection_timeout`, by default 15 seconds.
-    /// Shorten that if a node is to be used again sooner.
+    /// During an outage, r2d2 itself pauses between its tries to connect, for up to half of the pool's
+    /// `connection_timeout`, by default 15 seconds. Shorten that if a node is to be used again sooner.
     pub fn node(mut self, name: impl Into<String>, pool: Pool<M>) -> Self {
         self.nodes.push((name.into(), pool));
         self
@@ -50,15 +51,17 @@ where
 
     /// Sets the node on whose connection closures run. A lock must be held on it, besides a majority.
     ///
-    /// If it is the same in all programs, and all that a lock protects is on this server, then `Ok` means what it means for one server,
-    /// also beside sections that end as [`Lost`](super::QuorumError::Lost). But without this server, there is no lock.
+    /// If it is the same in all programs, and all that a lock protects is on this server, then `Ok` means what it means
+    /// for one server, also beside sections that end as [`Lost`](super::QuorumError::Lost). But without this server,
+    /// there is no lock.
     pub fn required_home(mut self, name: impl Into<String>) -> Self {
         (self.home, self.is_required) = (Some(name.into()), true);
         self
     }
 
-    /// Sets how long a node may take for each response: to a connection, an acquire that does not wait, and a release. A node that takes longer
-    /// counts as silent. The section continues without it. Later sections leave it out until it responds again.
+    /// Sets how long a node may take for each response: to a connection, an acquire that does not wait, and a release.
+    /// A node that takes longer counts as silent. The section continues without it. Later sections leave it out until
+    /// it responds again.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {
@@ -70,8 +73,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`InvalidQuorum`] if there are fewer than three nodes or more than 64, if two have the same name, if the home is none of
-    /// them, or if the response time limit is not from 1 millisecond to 1 hour.
+    /// Returns [`InvalidQuorum`] if there are fewer than three nodes or more than 64, if two have the same name, if the
+    /// home is none of them, or if the response time limit is not from 1 millisecond to 1 hour.
     pub fn build(mut self) -> Result<Quorum<M>, InvalidQuorum> {
         const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
         if !TIMES.contains(&self.answer_within) {

@@ -39,7 +39,8 @@ pub enum QuorumError {
         name: LockName,
         /// How long the section waited.
         waited: Duration,
-        /// What is known of each node right after the timeout. Empty if the time was up behind other threads of this process.
+        /// What is known of each node right after the timeout. Empty if the time was up behind other threads of this
+        /// process.
         nodes: Vec<NodeReport>,
     },
 
@@ -63,8 +64,9 @@ pub enum QuorumError {
         nodes: Vec<NodeReport>,
     },
 
-    /// The closure has run, but at its end too few nodes confirmed that they had been held to the end. Another section may have run at the same
-    /// time. A node that can't be reached may keep the lock for the [idle limit](crate::NamedLock::idle_limit).
+    /// The closure has run, but at its end too few nodes confirmed that they had been held to the end. Another section
+    /// may have run at the same time. A node that can't be reached may keep the lock for the [idle
+    /// limit](crate::NamedLock::idle_limit).
     ///
     /// Also returned by [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) if the lock is lost already.
     #[error(
@@ -83,8 +85,8 @@ pub enum QuorumError {
         nodes: Vec<NodeReport>,
     },
 
-    /// An error that does not depend on the number of nodes: an invalid name or idle limit, a section that waits for itself
-    /// ([`AlreadyHeld`](NamedLockError::AlreadyHeld), [`Deadlock`](NamedLockError::Deadlock)), a
+    /// An error that does not depend on the number of nodes: an invalid name or idle limit, a section that waits for
+    /// itself ([`AlreadyHeld`](NamedLockError::AlreadyHeld), [`Deadlock`](NamedLockError::Deadlock)), a
     /// [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen), or the closure's own error of Diesel
     /// ([`Database`](NamedLockError::Database)).
     #[error(transparent)]

@@ -10,12 +10,14 @@ use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TA
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///
-/// Returned by [`Quorum::acquire`](super::Quorum::acquire). A thread for each node keeps its session alive, and checks three times in each
-/// [idle limit](crate::NamedLock::idle_limit) whether it still holds the lock. The guard may move between threads.
+/// Returned by [`Quorum::acquire`](super::Quorum::acquire). A thread for each node keeps its session alive, and checks
+/// three times in each [idle limit](crate::NamedLock::idle_limit) whether it still holds the lock. The guard may move
+/// between threads.
 ///
 /// # When it is dropped
 ///
-/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can receive then, are logged at `warn`.
+/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can
+/// receive then, are logged at `warn`.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct QuorumGuard<M>
 where
@@ -43,15 +45,17 @@ where
 
     /// Runs `work` on the connection of the home, whose session is one of those that hold the lock.
     ///
-    /// If another server was promoted since the last call, the home is another one than before, unless a transaction is open on the connection.
+    /// If another server was promoted since the last call, the home is another one than before, unless a transaction is
+    /// open on the connection.
     ///
-    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. Wrap any computation that outlasts the
-    /// [idle limit](crate::NamedLock::idle_limit) in
+    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. Wrap any
+    /// computation that outlasts the [idle limit](crate::NamedLock::idle_limit) in
     /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     ///
     /// # Errors
     ///
-    /// Returns [`QuorumError::Lost`] if the lock is lost. This `work` has not run, but what ran under the guard before may not have been alone.
+    /// Returns [`QuorumError::Lost`] if the lock is lost. This `work` has not run, but what ran under the guard before
+    /// may not have been alone.
     pub fn with_conn<T>(&mut self, work: impl FnOnce(&mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         self.with_home(|_, conn| work(conn))
     }
@@ -110,11 +114,11 @@ where
         }
     }
 
-    /// Returns whether the lock is known to be lost: so many nodes are that the rest is no majority. Once `true`, it stays `true`, and the
-    /// release returns [`QuorumError::Lost`].
+    /// Returns whether the lock is known to be lost: so many nodes are that the rest is no majority. Once `true`, it
+    /// stays `true`, and the release returns [`QuorumError::Lost`].
     ///
-    /// Does no I/O. A session that was killed is noticed within a third of the [idle limit](crate::NamedLock::idle_limit), and a
-    /// node that is silent within two thirds.
+    /// Does no I/O. A session that was killed is noticed within a third of the [idle
+    /// limit](crate::NamedLock::idle_limit), and a node that is silent within two thirds.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.attempt.members().is_lost()
@@ -128,8 +132,9 @@ where
 
     /// Returns the names of the nodes that count as held, as far as is known.
     ///
-    /// A node that was lost, or could not be used at first, counts again when it has been acquired and a majority of the others has confirmed since
-    /// then that they still hold the lock. That takes one or two thirds of the idle limit.
+    /// A node that was lost, or could not be used at first, counts again when it has been acquired and a majority of
+    /// the others has confirmed since then that they still hold the lock. That takes one or two thirds of the idle
+    /// limit.
     #[must_use]
     pub fn nodes(&self) -> Vec<&str> {
         self.attempt.member_names()
@@ -146,7 +151,8 @@ where
     /// # Errors
     ///
     /// Returns [`QuorumError::Lost`] if fewer nodes confirm that they were held to the end, and
-    /// [`TransactionLeftOpen`](crate::NamedLockError::TransactionLeftOpen) if a transaction was open, which was rolled back.
+    /// [`TransactionLeftOpen`](crate::NamedLockError::TransactionLeftOpen) if a transaction was open, which was rolled
+    /// back.
     pub fn release(mut self) -> Result<(), QuorumError> {
         self.finish()
     }
@@ -160,8 +166,8 @@ where
     }
 }
 
-/// A handle that says whether the lock of a [`QuorumGuard`] is lost. Cheap to clone. Once the guard is released or dropped, its lock counts as
-/// lost.
+/// A handle that says whether the lock of a [`QuorumGuard`] is lost. Cheap to clone. Once the guard is released or
+/// dropped, its lock counts as lost.
 #[derive(Clone)]
 pub struct QuorumWatch(Arc<Members>);
 

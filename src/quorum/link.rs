@@ -1,7 +1,7 @@
 //! A link: a thread that does the I/O with one node for one section.
 //!
-//! A server may go silent, and Diesel's connections wait for it without a limit. So does the thread, but nobody waits for the thread for
-//! longer than a limit. When the server responds again, the thread releases what it holds.
+//! A server may go silent, and Diesel's connections wait for it without a limit. So does the thread, but nobody waits
+//! for the thread for longer than a limit. When the server responds again, the thread releases what it holds.
 
 use std::{
     io,

@@ -100,8 +100,8 @@ where
         }
     }
 
-    /// Gives a connection that was lent back to its thread. If that has ended, the connection is closed: by another thread, since that may
-    /// take long.
+    /// Gives a connection that was lent back to its thread. If that has ended, the connection is closed: by another
+    /// thread, since that may take long.
     pub(super) fn give_back(&self, node: usize, guard: Box<Guard<M>>) {
         let task = Task::TakeBack(guard);
         let unsent = match &self.nodes[node].link {
@@ -146,7 +146,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Nobody awaits the node's response any more. Returns it if it has come at the last moment. Otherwise, the link is cut.
+    /// Nobody awaits the node's response any more. Returns it if it has come at the last moment. Otherwise, the link is
+    /// cut.
     pub(super) fn abandon(&mut self, node: usize) -> Option<Reply<M>> {
         self.awaited.remove(node);
         let linked = &mut self.nodes[node];

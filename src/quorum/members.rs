@@ -57,7 +57,8 @@ impl Members {
         Self { rules, known: Mutex::new(known), loss: Condvar::new() }
     }
 
-    /// From now on, what this thread says of the node counts, and what another one says does not. `None`: nobody is heard.
+    /// From now on, what this thread says of the node counts, and what another one says does not. `None`: nobody is
+    /// heard.
     pub(super) fn listen_to(&self, node: usize, thread: Option<usize>) {
         self.lock().speakers[node] = thread;
     }
@@ -122,12 +123,14 @@ impl Members {
         if membership.has(node) {
             membership.hear(node, &sent);
         } else {
-            // It was silent for too long, and holds the lock nevertheless. That counts as if it had been acquired again.
+            // It was silent for too long, and holds the lock nevertheless. That counts as if it had been acquired
+            // again.
             membership.acquire(node, Instant::now());
         }
     }
 
-    /// The session could not be queried, for a reason that says nothing about it. That proves nothing, but is no silence either.
+    /// The session could not be queried, for a reason that says nothing about it. That proves nothing, but is no
+    /// silence either.
     pub(super) fn excuse(&self, Voice { node, thread }: Voice) {
         let mut known = self.lock();
         if known.speakers[node] == Some(thread) {

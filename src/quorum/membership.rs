@@ -1,12 +1,13 @@
-//! Which nodes count as held while the closure runs. No I/O, no clock and no thread, and so model-checked by `tests/models/quorum`.
+//! Which nodes count as held while the closure runs. No I/O, no clock and no thread, and so model-checked by
+//! `tests/models/quorum`.
 
 use super::{node_set::NodeSet, protocol::Rules};
 
 /// The members of a lock: a majority, or it is lost for good.
 ///
-/// A node that was lost, or not held at first, may be acquired by another session while the closure runs. Alone, that proves nothing: others may
-/// have held a majority before. So it counts only when a majority of the members has responded that they still hold the lock, to queries that
-/// were sent after the grant.
+/// A node that was lost, or not held at first, may be acquired by another session while the closure runs. Alone, that
+/// proves nothing: others may have held a majority before. So it counts only when a majority of the members has
+/// responded that they still hold the lock, to queries that were sent after the grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership<T> {
     rules: Rules,

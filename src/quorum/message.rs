@@ -82,7 +82,8 @@ where
         &self.lock.names()[0]
     }
 
-    /// How often a session is queried, so that it is not idle for too long: it may have shorter timeouts than the limit.
+    /// How often a session is queried, so that it is not idle for too long: it may have shorter timeouts than the
+    /// limit.
     pub(super) fn interval(&self, timeouts: Option<Timeouts>) -> Duration {
         let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.limit.seconds());
         Duration::from_secs(limit) / QUERIES_PER_LIMIT

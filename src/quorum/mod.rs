@@ -54,14 +54,16 @@ type Turn = line::Turn<LockName, Infallible>;
 
 /// Three or more servers, the nodes. A majority of them holds each lock.
 ///
-/// Of three nodes, a section that holds the lock on two excludes all others. So the lock survives the loss of a node, and a failover, and it
-/// spans the nodes of a cluster, which don't know each other's named locks. At its end, a section releases the lock on each node, and `Ok` means
-/// that a majority confirmed it was held until then. No clock is involved: a session holds the lock, not a lease.
+/// Of three nodes, a section that holds the lock on two excludes all others. So the lock survives the loss of a node,
+/// and a failover, and it spans the nodes of a cluster, which don't know each other's named locks. At its end, a
+/// section releases the lock on each node, and `Ok` means that a majority confirmed it was held until then. No clock is
+/// involved: a session holds the lock, not a lease.
 ///
-/// [The guide](crate::docs::quorum) has a picture, says when one server with fencing is the better choice, and how to replace a node.
+/// [The guide](crate::docs::quorum) has a picture, says when one server with fencing is the better choice, and how to
+/// replace a node.
 ///
-/// Make one `Quorum` for a process and clone it. A clone shares the queue, in which the threads of this process wait for a lock without
-/// connections. At most one of them contacts the nodes.
+/// Make one `Quorum` for a process and clone it. A clone shares the queue, in which the threads of this process wait
+/// for a lock without connections. At most one of them contacts the nodes.
 ///
 /// ```no_run
 /// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
@@ -90,21 +92,22 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// # The connection
 ///
-/// The closure gets the connection of one node that holds the lock, the *home*. By default, that is the first in the order of the names that
-/// is not read-only: in a cluster with one primary, the primary. [`home`](QuorumBuilder::home) chooses another one. What the closure writes
-/// is replicated, or not, by the servers.
+/// The closure gets the connection of one node that holds the lock, the *home*. By default, that is the first in the
+/// order of the names that is not read-only: in a cluster with one primary, the primary. [`home`](QuorumBuilder::home)
+/// chooses another one. What the closure writes is replicated, or not, by the servers.
 ///
-/// If the check whether a node is read-only is more than a second old, it is repeated before the closure runs. So a section that waited while
-/// another server was promoted runs on that one. If the home is demoted while the closure runs, its writes fail.
-/// [`QuorumGuard::with_home`] tells which node it is.
+/// If the check whether a node is read-only is more than a second old, it is repeated before the closure runs. So a
+/// section that waited while another server was promoted runs on that one. If the home is demoted while the closure
+/// runs, its writes fail. [`QuorumGuard::with_home`] tells which node it is.
 ///
-/// If sections have filled the pools, the next one waits, and returns [`NoMajority`](QuorumError::NoMajority) after its timeout. If other code
-/// has filled the home's pool, a section waits until its timeout or its idle limit, and then takes another home, unless this one is required.
+/// If sections have filled the pools, the next one waits, and returns [`NoMajority`](QuorumError::NoMajority) after its
+/// timeout. If other code has filled the home's pool, a section waits until its timeout or its idle limit, and then
+/// takes another home, unless this one is required.
 ///
-/// If the home is unreachable for the idle limit while the closure runs, the other nodes are released and the section is
-/// [`Lost`](QuorumError::Lost). That is checked on a spare connection of the home's pool, which sections leave free while they can.
-/// A home that refuses to open that connection counts as unreachable, too. While code outside the quorum has filled the pool, the home can't be
-/// checked and counts as healthy, so give a quorum pools of its own.
+/// If the home is unreachable for the idle limit while the closure runs, the other nodes are released and the section
+/// is [`Lost`](QuorumError::Lost). That is checked on a spare connection of the home's pool, which sections leave free
+/// while they can. A home that refuses to open that connection counts as unreachable, too. While code outside the
+/// quorum has filled the pool, the home can't be checked and counts as healthy, so give a quorum pools of its own.
 ///
 /// # Time limits
 ///
@@ -115,32 +118,37 @@ type Turn = line::Turn<LockName, Infallible>;
 /// | each response of a node: connection, acquire without waiting, release | [`answer_within`](QuorumBuilder::answer_within) | 1 second |
 /// | a session that is silent, at the server | [`idle_limit`](NamedLock::idle_limit) of the lock | 30 seconds |
 ///
-/// A node that does not respond costs one section that time. Later sections leave it out, until a thread in the background finds that it responds
-/// again. At the end of a section, 20 ms are enough for nodes whose confirmation is not needed.
+/// A node that does not respond costs one section that time. Later sections leave it out, until a thread in the
+/// background finds that it responds again. At the end of a section, 20 ms are enough for nodes whose confirmation is
+/// not needed.
 ///
-/// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten times the time for an
-/// response. Its end takes at most three times the response time limit. The closure's own statements have no limit.
+/// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten
+/// times the time for an response. Its end takes at most three times the response time limit. The closure's own
+/// statements have no limit.
 ///
 /// # What `Ok` means
 ///
-/// No other section of a quorum over the same nodes that ended as `Ok` ran between the moment when this one held a majority and the end of its
-/// closure.
+/// No other section of a quorum over the same nodes that ended as `Ok` ran between the moment when this one held a
+/// majority and the end of its closure.
 ///
 /// # What it does not promise
 ///
-/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap one that ends as `Ok`**, until it learns of the loss. Write through the
-///   connection that the closure gets, or use a [fencing token](crate::docs::fencing) from a table that is one for all nodes. If all closures run on the same
-///   [`required_home`](QuorumBuilder::required_home), its lock excludes them as that of one server does.
-/// * **The nodes must be the same for all programs**: the same names for the same servers, each reached directly. A virtual address, a DNS name or
-///   a proxy that leads to another server after a failover is **not safe**. This crate leaves out a node that leads elsewhere than before, but
-///   only within one process. To replace a node, see [the guide](crate::docs::quorum).
+/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap one that ends as `Ok`**, until it learns of the
+///   loss. Write through the connection that the closure gets, or use a [fencing token](crate::docs::fencing) from a
+///   table that is one for all nodes. If all closures run on the same [`required_home`](QuorumBuilder::required_home),
+///   its lock excludes them as that of one server does.
+/// * **The nodes must be the same for all programs**: the same names for the same servers, each reached directly. A
+///   virtual address, a DNS name or a proxy that leads to another server after a failover is **not safe**. This crate
+///   leaves out a node that leads elsewhere than before, but only within one process. To replace a node, see [the
+///   guide](crate::docs::quorum).
 /// * Sections by other means, such as [`NamedLock::run`] on one of the servers, are excluded on that server only.
-/// * The server may keep the lock of a host that vanished for the idle limit. If it is held on the first node, the others wait for as long.
+/// * The server may keep the lock of a host that vanished for the idle limit. If it is held on the first node, the
+///   others wait for as long.
 /// * A closure that does not touch its connection for as long as the idle limit loses its home. Compute in
 ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
 /// * It is blocking: each section has a thread for each node. In an async service, run it in `spawn_blocking`.
-/// * It is for some locks at a time, not for hundreds, and for nodes in three places rather than two: if the place with two is lost, so is the
-///   majority.
+/// * It is for some locks at a time, not for hundreds, and for nodes in three places rather than two: if the place with
+///   two is lost, so is the majority.
 pub struct Quorum<M: ManageConnection>(Arc<Nodes<M>>);
 
 struct Nodes<M: ManageConnection> {
@@ -188,13 +196,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
-    /// Waits for the lock, runs `work` on the connection of a node that holds it, releases the lock on all nodes, and returns what `work`
-    /// returned.
+    /// Waits for the lock, runs `work` on the connection of a node that holds it, releases the lock on all nodes, and
+    /// returns what `work` returned.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`. Otherwise returns
-    /// any [`QuorumError`], converted by `E::from`.
+    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`.
+    /// Otherwise returns any [`QuorumError`], converted by `E::from`.
     pub fn run<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<QuorumError>,
@@ -204,7 +212,8 @@ where
         guard.run(work)
     }
 
-    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session holds it.
+    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session
+    /// holds it.
     ///
     /// It waits for connections and responses as [`run`](Self::run) does.
     ///
@@ -226,8 +235,9 @@ where
 
     /// Acquires the lock and returns a guard.
     ///
-    /// Use it if the lock outlives a function, or to learn at once that it was lost. Otherwise prefer [`run`](Self::run). A thread that owns
-    /// a guard and asks for the same lock waits until its timeout, and does not get [`AlreadyHeld`](NamedLockError::AlreadyHeld).
+    /// Use it if the lock outlives a function, or to learn at once that it was lost. Otherwise prefer
+    /// [`run`](Self::run). A thread that owns a guard and asks for the same lock waits until its timeout, and does not
+    /// get [`AlreadyHeld`](NamedLockError::AlreadyHeld).
     ///
     /// # Errors
     ///

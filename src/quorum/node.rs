@@ -32,7 +32,8 @@ use crate::{
 
 /// If so many threads still wait for a server although nobody waits for them, no section uses it.
 const MAX_ABANDONED: usize = 32;
-/// A probe that has no response after this many times the response time limit is followed by another one, on another connection.
+/// A probe that has no response after this many times the response time limit is followed by another one, on another
+/// connection.
 const NEXT_PROBE: u32 = 3;
 
 pub(super) fn pool_is_full() -> NodeState {
@@ -72,7 +73,8 @@ where
         Self { name, pool, answer_within, place: OnceLock::new(), lacks_innodb: false.into(), health: Mutex::default() }
     }
 
-    /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a second one if the first hangs.
+    /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a
+    /// second one if the first hangs.
     pub(super) fn check_up(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
         let (down, abandoned) = (health.down.clone(), health.abandoned);
@@ -121,7 +123,8 @@ where
         self.lock().is_unresponsive = false;
     }
 
-    /// Runs a query on a connection of the pool, in a thread, since a connection that was forgotten on the way never responds.
+    /// Runs a query on a connection of the pool, in a thread, since a connection that was forgotten on the way never
+    /// responds.
     ///
     /// # Errors
     ///
@@ -163,8 +166,8 @@ where
         self.probe();
     }
 
-    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits for a lock. Called at
-    /// intervals of the response time limit.
+    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits
+    /// for a lock. Called at intervals of the response time limit.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probed = self.lock().probed;
         self.probe();
@@ -190,7 +193,8 @@ where
 
     /// `None`: the pool has no connection to spare, so the server can't be queried.
     fn responds(&self) -> Option<bool> {
-        // A waiting section probes at intervals of that time. It must not mistake a full pool for an unresponsive server.
+        // A waiting section probes at intervals of that time. It must not mistake a full pool for an unresponsive
+        // server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
             Err(_) if self.is_exhausted() => None,

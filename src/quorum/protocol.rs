@@ -1,8 +1,8 @@
-//! The protocol of a quorum: which order goes to which node, and when that is a lock. No I/O, no clock and no thread, and so model-checked
-//! by `tests/models/quorum`.
+//! The protocol of a quorum: which order goes to which node, and when that is a lock. No I/O, no clock and no thread,
+//! and so model-checked by `tests/models/quorum`.
 //!
-//! The nodes are in the order of their names, which is the same for all clients. A round sends an order to some of them at once. When each has responded, or
-//! counts as [`Out`](Response::Out), the next round follows.
+//! The nodes are in the order of their names, which is the same for all clients. A round sends an order to some of them
+//! at once. When each has responded, or counts as [`Out`](Response::Out), the next round follows.
 
 use super::node_set::NodeSet;
 
@@ -69,8 +69,8 @@ pub enum Step {
 pub struct Protocol {
     rules: Rules,
     phase: Phase,
-    /// The nodes that take part in this attempt. A node that was out stays out until the next attempt: to wait for it later, while
-    /// higher nodes are held, could be a deadlock.
+    /// The nodes that take part in this attempt. A node that was out stays out until the next attempt: to wait for it
+    /// later, while higher nodes are held, could be a deadlock.
     live: NodeSet,
     held: NodeSet,
     busy: NodeSet,
@@ -127,8 +127,8 @@ impl Protocol {
         self.pending
     }
 
-    /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be by the first member.
-    /// Until the end they may still come, and count.
+    /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be
+    /// by the first member. Until the end they may still come, and count.
     pub fn hurry(&mut self) -> Option<Step> {
         match self.phase {
             Phase::ReleasingOthers if self.rules.is_enough(self.confirmed | self.first_held()) => {
@@ -159,8 +159,8 @@ impl Protocol {
         self.pending.is_empty().then(|| self.next())
     }
 
-    /// The closure is over. `members` are the nodes that count as held. `to_roll_back` is the one whose connection the closure has left in a
-    /// transaction.
+    /// The closure is over. `members` are the nodes that count as held. `to_roll_back` is the one whose connection the
+    /// closure has left in a transaction.
     pub fn finish(&mut self, members: NodeSet, to_roll_back: Option<usize>) -> Step {
         self.held = members;
         match to_roll_back.filter(|node| self.held.contains(*node)) {
@@ -200,7 +200,8 @@ impl Protocol {
         self.send(Phase::Others, Order::Acquire, self.live - self.held)
     }
 
-    /// Two clients may each hold a part. Who holds nodes above a busy one releases them, because it may not wait below what it holds.
+    /// Two clients may each hold a part. Who holds nodes above a busy one releases them, because it may not wait below
+    /// what it holds.
     fn back_off(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
             return self.work();

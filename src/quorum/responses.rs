@@ -8,7 +8,8 @@ use std::{
 
 /// A slot for the responses of each thread, of which at most one is awaited.
 ///
-/// A response may hold a lock. So if nobody awaits it any more, it goes back to the thread that has it, which may block.
+/// A response may hold a lock. So if nobody awaits it any more, it goes back to the thread that has it, which may
+/// block.
 pub(super) struct Responses<A> {
     slots: Mutex<Vec<Slot<A>>>,
     responded: Condvar,

@@ -30,8 +30,8 @@ where
     Some(same.map(|node| nodes[node].name.clone()))
 }
 
-/// Returns whether a lock that is acquired by one of them is seen to be held by the other one. What servers say about themselves may be the
-/// same for two of them.
+/// Returns whether a lock that is acquired by one of them is seen to be held by the other one. What servers say about
+/// themselves may be the same for two of them.
 fn is_same_server<M>(one: &Arc<Node<M>>, other: &Arc<Node<M>>) -> bool
 where
     M: ManageConnection,

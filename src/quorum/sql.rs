@@ -25,7 +25,8 @@ pub(crate) struct ServerInfo {
     pub(crate) timeouts: Timeouts,
 }
 
-/// A server's host, port, data folder and ids. Each alone may be the same on two servers: the UUID, too, if the data folder was copied.
+/// A server's host, port, data folder and ids. Each alone may be the same on two servers: the UUID, too, if the data
+/// folder was copied.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ServerId(pub(crate) String);
 

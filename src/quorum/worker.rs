@@ -36,7 +36,8 @@ use crate::{
     time::Timeout,
 };
 
-/// After so many queries without a response, a node is lost. The server frees the lock after all of the session's limit.
+/// After so many queries without a response, a node is lost. The server frees the lock after all of the session's
+/// limit.
 const NO_RESPONSE: u32 = 2;
 
 /// The thread of a link.
@@ -69,7 +70,8 @@ where
     Empty,
     Connected(PooledConnection<M>),
     Holding(Box<Guard<M>>),
-    /// The closure has the guard of this session, which was last queried at that moment. Since then, other sessions check its lock.
+    /// The closure has the guard of this session, which was last queried at that moment. Since then, other sessions
+    /// check its lock.
     Lent(ConnectionId, Instant),
 }
 
@@ -129,8 +131,8 @@ where
         }
     }
 
-    /// Checks whether the session still holds the lock, which also keeps it from being idle for too long. If it does not, tries to acquire the
-    /// lock again while the closure runs.
+    /// Checks whether the session still holds the lock, which also keeps it from being idle for too long. If it does
+    /// not, tries to acquire the lock again while the closure runs.
     fn check_session(&mut self) {
         let (members, sent) = (self.common.members.clone(), Instant::now());
         match self.seat {

@@ -44,7 +44,8 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Whether those who want the same acquire it one after the other. A permit may be free although somebody else is just acquiring one.
+    /// Whether those who want the same acquire it one after the other. A permit may be free although somebody else is
+    /// just acquiring one.
     pub(crate) fn is_in_line(&self) -> bool {
         self.deadline.waits() || self.is_exclusive()
     }
@@ -69,8 +70,8 @@ impl Hold {
     ///
     /// # Errors
     ///
-    /// Returns an error if a lock was not acquired. Then nothing is held, and the connection is healthy unless the error is
-    /// [`Broken`](NamedLockError::Broken).
+    /// Returns an error if a lock was not acquired. Then nothing is held, and the connection is healthy unless the
+    /// error is [`Broken`](NamedLockError::Broken).
     pub(crate) async fn acquire<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -296,8 +297,8 @@ impl Hold {
 
     /// After an acquire with no clear response, the lock may be held.
     ///
-    /// Release it if it was seen to be free before. Otherwise don't: it may belong to an outer section, which would then continue
-    /// without its lock. Killing the session is safe for both.
+    /// Release it if it was seen to be free before. Otherwise don't: it may belong to an outer section, which would
+    /// then continue without its lock. Killing the session is safe for both.
     pub(super) async fn settle<D: Driver<C>, C>(&mut self, conn: &mut C) {
         match self.slots.clone() {
             Some(slots) => self.settle_slots::<D, C>(conn, &slots).await,

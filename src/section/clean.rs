@@ -19,8 +19,8 @@ pub(crate) struct Cleaned {
 
 /// Releases every named lock of the session and rolls back what is open, unless it is to be kept open.
 ///
-/// One round trip on MariaDB, two on MySQL, if there is nothing to do. The locks are released first, because no other session has seen
-/// what is rolled back.
+/// One round trip on MariaDB, two on MySQL, if there is nothing to do. The locks are released first, because no other
+/// session has seen what is rolled back.
 ///
 /// # Errors
 ///

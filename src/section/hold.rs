@@ -25,7 +25,8 @@ use crate::{
 
 /// The locks of one section that a session holds, or may hold.
 ///
-/// It exists before the first statement is sent and is updated after each one, so it always says what is left to be released.
+/// It exists before the first statement is sent and is updated after each one, so it always says what is left to be
+/// released.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) names: Names,
@@ -126,8 +127,8 @@ impl Hold {
         self.timeouts.is_some()
     }
 
-    /// Returns whether the server says that this session holds every lock and, on MariaDB, is in no transaction. If not,
-    /// [`release`](Self::release) finds out why.
+    /// Returns whether the server says that this session holds every lock and, on MariaDB, is in no transaction. If
+    /// not, [`release`](Self::release) finds out why.
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
         for name in self.names.as_slice() {
             match who_holds::<D, C>(conn, name).await {
@@ -166,7 +167,8 @@ impl Hold {
         Ok(true)
     }
 
-    /// Kills the session, which frees its locks, and makes the pool close the connection. For a release that can't be confirmed.
+    /// Kills the session, which frees its locks, and makes the pool close the connection. For a release that can't be
+    /// confirmed.
     pub(super) async fn kill<D: Driver<C>, C>(&mut self, conn: &mut C) {
         kill_own::<D, C>(conn).await;
         // Only now, because a hook of the application may have panicked during the kill.

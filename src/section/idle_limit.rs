@@ -33,7 +33,8 @@ pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
     execute_with_retry::<D, C, _>(conn, SetTimeouts(before.at_most(limit.seconds()))).await
 }
 
-/// Restores the timeouts. Kills the session if that fails, because timeouts so short would surprise the next user of the connection.
+/// Restores the timeouts. Kills the session if that fails, because timeouts so short would surprise the next user of
+/// the connection.
 pub(crate) async fn restore_timeouts<D: Driver<C>, C>(conn: &mut C, before: Timeouts) {
     if execute_with_retry::<D, C, _>(conn, SetTimeouts(before)).await.is_err() {
         kill_own::<D, C>(conn).await;

@@ -16,14 +16,14 @@ use crate::{
     statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
 };
 
-/// Kills the session of this connection, from within, and marks the connection broken. Soon after, the server rolls back and frees the locks.
-/// A pool that ignores the mark finds the connection dead at its next checkout.
+/// Kills the session of this connection, from within, and marks the connection broken. Soon after, the server rolls
+/// back and frees the locks. A pool that ignores the mark finds the connection dead at its next checkout.
 ///
 /// This is best effort: if the connection is gone, its session is gone, too, or soon will be.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
-    // `KILL QUERY` may interrupt this statement, too. And it returns an error even if it succeeds. Once the connection is gone, nothing more is
-    // sent.
+    // `KILL QUERY` may interrupt this statement, too. And it returns an error even if it succeeds. Once the connection
+    // is gone, nothing more is sent.
     let mut pauses = pauses();
     while D::kill_own(conn).await {
         let Some(pause) = pauses.next() else {
@@ -34,13 +34,14 @@ pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Kills another session if it holds the lock, and waits until it no longer holds it. Returns `false` if it was not killed: it released the
-/// lock first, or did not seem to hold it. This connection may even talk to another server, whose session with this id is innocent.
+/// Kills another session if it holds the lock, and waits until it no longer holds it. Returns `false` if it was not
+/// killed: it released the lock first, or did not seem to hold it. This connection may even talk to another server,
+/// whose session with this id is innocent.
 ///
 /// # Errors
 ///
-/// Returns an error if the session still holds the lock after one second, because this account may not kill it, or after ten seconds, because it is
-/// slow to die.
+/// Returns an error if the session still holds the lock after one second, because this account may not kill it, or
+/// after ten seconds, because it is slow to die.
 pub(crate) async fn kill_holder<D: Driver<C>, C>(
     conn: &mut C,
     session: ConnectionId,

@@ -1,5 +1,5 @@
-//! The log lines of a section. The times and the connection are in the text, too, because most loggers show no key-values by
-//! default.
+//! The log lines of a section. The times and the connection are in the text, too, because most loggers show no
+//! key-values by default.
 
 use std::{error::Error, time::Duration};
 

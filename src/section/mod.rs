@@ -6,8 +6,8 @@
 //! Hold::release    the server has confirmed the release, or the session was killed; whether they were held to the end
 //! ```
 //!
-//! Straight lines without a thread, a runtime, or a closure. A panic or a dropped future may end each of them at any statement. Then the
-//! [`Hold`] knows what is left to be released.
+//! Straight lines without a thread, a runtime, or a closure. A panic or a dropped future may end each of them at any
+//! statement. Then the [`Hold`] knows what is left to be released.
 
 pub(crate) mod acquire;
 pub(crate) mod clean;

@@ -17,15 +17,16 @@ pub struct Section<T> {
     pub waited: Duration,
     /// The time from the grant to the confirmed release.
     pub held: Duration,
-    /// `None` if the server confirmed at the end that the session still held the lock, and released it. Otherwise, the error
-    /// says what was lost: the lock ([`Lost`](NamedLockError::Lost), [`ConnectionSwapped`](NamedLockError::ConnectionSwapped)) or a
-    /// transaction ([`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen), with the lock held to the end).
+    /// `None` if the server confirmed at the end that the session still held the lock, and released it. Otherwise, the
+    /// error says what was lost: the lock ([`Lost`](NamedLockError::Lost),
+    /// [`ConnectionSwapped`](NamedLockError::ConnectionSwapped)) or a transaction
+    /// ([`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen), with the lock held to the end).
     pub error: Option<NamedLockError>,
 }
 
 impl<T, E> Section<Result<T, E>> {
-    /// Returns what [`NamedLock::run`](crate::NamedLock::run) would return: the error of the closure, or else the error of the lock, or else the
-    /// value. If there are both errors, the error of the lock was logged.
+    /// Returns what [`NamedLock::run`](crate::NamedLock::run) would return: the error of the closure, or else the error
+    /// of the lock, or else the value. If there are both errors, the error of the lock was logged.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

@@ -33,8 +33,9 @@ pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryRes
     batch_with_retry::<D, C>(conn, ROLLBACK).await
 }
 
-/// Rolls back after a `COMMIT` that failed, after which diesel-async calls the transaction ended. If the server refused the statement, it is
-/// still open. If it can't be rolled back, the session is killed, and the release of the section's lock finds out.
+/// Rolls back after a `COMMIT` that failed, after which diesel-async calls the transaction ended. If the server refused
+/// the statement, it is still open. If it can't be rolled back, the session is killed, and the release of the section's
+/// lock finds out.
 pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
     if seems_ended && roll_back_plainly::<D, C>(conn).await.is_err() {
@@ -42,8 +43,8 @@ pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Returns whether the session is inside a transaction, also if raw SQL began it. `told` is the response of the server's variable, if
-/// the server has one.
+/// Returns whether the session is inside a transaction, also if raw SQL began it. `told` is the response of the
+/// server's variable, if the server has one.
 pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Option<bool>) -> QueryResult<bool> {
     if let Some(is_inside) = told {
         return Ok(is_inside);
@@ -105,8 +106,8 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
-/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error. Once it does, it is required to,
-/// because a read-only server may then be a demoted primary.
+/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error. Once it
+/// does, it is required to, because a read-only server may then be a demoted primary.
 ///
 /// `innodb_read_only` changes only with a restart, and on MariaDB its query would fill the slow log. So if the session
 /// `was_checked` before, that query is sent only to confirm a promotion.

@@ -1,5 +1,5 @@
-//! A re-entrant section inside a transaction. It may only use locks that the session already holds, because the transaction's reads could
-//! be older than a new one.
+//! A re-entrant section inside a transaction. It may only use locks that the session already holds, because the
+//! transaction's reads could be older than a new one.
 
 use super::{acquire::Request, hold::Hold};
 use crate::{

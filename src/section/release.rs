@@ -27,7 +27,8 @@ use crate::{
 };
 
 impl Hold {
-    /// Rolls back what the closure left open, then releases every lock, last first. May be called again after it panicked.
+    /// Rolls back what the closure left open, then releases every lock, last first. May be called again after it
+    /// panicked.
     ///
     /// # Errors
     ///
@@ -62,8 +63,9 @@ impl Hold {
         }
     }
 
-    /// Rolls back before the release, because afterwards the next holder could read what is not yet undone. If the closure put another
-    /// connection in place of this one, returns its session: the transaction of that one must not be rolled back here.
+    /// Rolls back before the release, because afterwards the next holder could read what is not yet undone. If the
+    /// closure put another connection in place of this one, returns its session: the transaction of that one must not
+    /// be rolled back here.
     async fn roll_back<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<Option<ConnectionId>, NamedLockError> {
         let depth = D::depth(conn).map(|depth| depth.saturating_sub(self.outer_depth));
         let may_be_open = match depth {
@@ -94,8 +96,9 @@ impl Hold {
         }
     }
 
-    /// Diesel does not know whether a transaction is open: raw SQL may have begun one, a `ROLLBACK` in the closure failed, or something else has
-    /// marked the connection broken. The mark stays. Returns whether a transaction was open.
+    /// Diesel does not know whether a transaction is open: raw SQL may have begun one, a `ROLLBACK` in the closure
+    /// failed, or something else has marked the connection broken. The mark stays. Returns whether a transaction was
+    /// open.
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let told = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
         let is_open = is_in_transaction::<D, C>(conn, told).await?;
@@ -138,8 +141,8 @@ impl Hold {
         }
     }
 
-    /// Releases the lock as often as it is held. If `KILL QUERY` interrupts and the lock is still held, then it was held all the time.
-    /// The second value is the error of the first attempt.
+    /// Releases the lock as often as it is held. If `KILL QUERY` interrupts and the lock is still held, then it was
+    /// held all the time. The second value is the error of the first attempt.
     async fn send_release<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -240,8 +243,8 @@ impl Hold {
         self.timeouts = None;
     }
 
-    /// The id that `CONNECTION_ID()` gives for this session, perhaps since the closure has set its `pseudo_thread_id`. The statement that restores
-    /// the timeouts looks at it.
+    /// The id that `CONNECTION_ID()` gives for this session, perhaps since the closure has set its `pseudo_thread_id`.
+    /// The statement that restores the timeouts looks at it.
     fn is_called(&mut self, id: ConnectionId) {
         if let Some(timeouts) = &mut self.timeouts {
             timeouts.session = id.get();

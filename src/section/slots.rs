@@ -31,8 +31,8 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest of the growing pauses, in milliseconds, for another session that passes the turnstile. They add up to a second, but most
-/// sessions have passed after the first.
+/// The longest of the growing pauses, in milliseconds, for another session that passes the turnstile. They add up to a
+/// second, but most sessions have passed after the first.
 const LONGEST_PASSAGE: u64 = 44;
 
 impl Hold {
@@ -215,7 +215,8 @@ impl Hold {
         }
     }
 
-    /// The inner section runs under the turnstile of the outer one, which holds all slots, too. Returns whether there is one.
+    /// The inner section runs under the turnstile of the outer one, which holds all slots, too. Returns whether there
+    /// is one.
     pub(super) async fn borrow_turnstile<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -259,8 +260,8 @@ impl Hold {
 
     /// After a statement with no clear response, any of the locks may be held.
     ///
-    /// Those that the session did not hold before are released. Otherwise, they may belong to an outer section, as a single lock may
-    /// (see [`settle`](Self::settle)).
+    /// Those that the session did not hold before are released. Otherwise, they may belong to an outer section, as a
+    /// single lock may (see [`settle`](Self::settle)).
     pub(super) async fn settle_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
         let Ok(session) = who_am_i::<D, C>(conn).await else { return self.kill::<D, C>(conn).await };
         while !self.killed {

@@ -164,7 +164,8 @@ impl Work {
     }
 }
 
-/// One section as the blocking world runs it, from acquire to release, and again in a panic. Returns which of the works was run.
+/// One section as the blocking world runs it, from acquire to release, and again in a panic. Returns which of the works
+/// was run.
 fn section(play: &mut Play, case: Case, names: &Names, works: &[Work]) -> (Ended, Option<Work>) {
     play.server.proxied = case.proxied;
     play.server.others_pass = case.before == Before::Passing;
@@ -207,8 +208,8 @@ fn was_killed(play: &Play) -> bool {
     play.exchanges.contains(&Exchange::KillOwn)
 }
 
-/// The lock may be held by another session, which could not be killed. Either the caller was told so, or the server had said
-/// that it granted the lock to that session.
+/// The lock may be held by another session, which could not be killed. Either the caller was told so, or the server had
+/// said that it granted the lock to that session.
 fn may_be_held_elsewhere(trace: &Trace<'_>, ended: &Ended) -> bool {
     match ended {
         Ended::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),

@@ -18,7 +18,8 @@ use crate::{
     time::{Deadline, Timeout},
 };
 
-/// In seconds. An endless async wait queues again after this time, since only a response shows that its connection is alive.
+/// In seconds. An endless async wait queues again after this time, since only a response shows that its connection is
+/// alive.
 const ENDLESS_WAIT_STEP: u32 = 30;
 
 /// Waits in the server's queue.
@@ -72,7 +73,8 @@ async fn wait_once<D: Driver<C>, C>(
     }
 }
 
-/// The session's `max_execution_time` has ended the wait. A hint on each acquire would prevent that, but costs a section 4–5 %.
+/// The session's `max_execution_time` has ended the wait. A hint on each acquire would prevent that, but costs a
+/// section 4–5 %.
 async fn wait_beyond_limit<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,

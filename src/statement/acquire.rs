@@ -1,6 +1,7 @@
 //! The acquire of a lock.
 //!
-//! The columns have aliases, because a column is otherwise named by its whole expression, which is copied for each result.
+//! The columns have aliases, because a column is otherwise named by its whole expression, which is copied for each
+//! result.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::{name::LockName, session::ConnectionId, time::Timeout};
 pub(crate) enum Response {
     /// This session holds the lock now, and did not before.
     Granted(ConnectionId),
-    /// This session holds the lock now, and may have held it before: its `pseudo_thread_id` is set, so `CONNECTION_ID()` is not its id.
+    /// This session holds the lock now, and may have held it before: its `pseudo_thread_id` is set, so
+    /// `CONNECTION_ID()` is not its id.
     GrantedUnderPseudoId,
     /// This session already held it. Nothing was added.
     HeldBefore(ConnectionId),
@@ -52,7 +54,8 @@ pub(crate) struct GetLockOrTryOnce<'a> {
     pub(crate) seconds: f64,
 }
 
-/// Waits for a part of a second on MySQL: by an execution time limit, unless `GET_LOCK`'s own timeout of `seconds` comes first.
+/// Waits for a part of a second on MySQL: by an execution time limit, unless `GET_LOCK`'s own timeout of `seconds`
+/// comes first.
 ///
 /// The limit stands in a hint, which takes a literal only, so the statement is not to be cached.
 pub(crate) struct GetLockOnMysql<'a> {

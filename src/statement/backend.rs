@@ -1,6 +1,7 @@
 //! Diesel's two backends for these servers, so that each statement is written once.
 //!
-//! Rust has no bound "for every backend". So statements and rows are bounded by both, and [`NamedLockBackend`] selects one.
+//! Rust has no bound "for every backend". So statements and rows are bounded by both, and [`NamedLockBackend`] selects
+//! one.
 
 #[cfg(feature = "async")]
 use std::sync::OnceLock;

@@ -1,6 +1,7 @@
 //! Binds bytes so that no character set of the session changes them.
 //!
-//! mysql_async sends all bytes as text, which a server converts before any cast in the statement applies. Hexadecimal digits survive that.
+//! mysql_async sends all bytes as text, which a server converts before any cast in the statement applies. Hexadecimal
+//! digits survive that.
 
 use std::io::Write;
 

@@ -21,7 +21,8 @@ pub(crate) struct Holding {
     /// The value of `CONNECTION_ID()`.
     pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
-    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable for it.
+    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable
+    /// for it.
     pub(crate) in_transaction: Option<bool>,
 }
 
@@ -64,7 +65,8 @@ impl Statement for WhoHolds<'_> {
     }
 }
 
-/// One run of one server process, as it was seen once. After a restart, and on another server, another session may have the same id.
+/// One run of one server process, as it was seen once. After a restart, and on another server, another session may have
+/// the same id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerIncarnation {
     /// Port and host.
@@ -88,8 +90,9 @@ impl ServerIncarnation {
 
     /// Returns whether this is the same run as `before`, which was seen earlier.
     ///
-    /// Each call of `UUID_SHORT()`, also by an application, adds one to the number, and so now and then one to the second in it. But a server
-    /// that was restarted has a second after the one in which it was seen. The clock may have been set back since the start.
+    /// Each call of `UUID_SHORT()`, also by an application, adds one to the number, and so now and then one to the
+    /// second in it. But a server that was restarted has a second after the one in which it was seen. The clock may
+    /// have been set back since the start.
     pub(crate) fn is_still(&self, before: &Self) -> bool {
         self.place == before.place && (self.started == before.started || self.started <= before.seen)
     }
@@ -197,7 +200,8 @@ impl Process {
 
 /// Describes a session as far as the server shows it to this account.
 ///
-/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` interrupts the query, it is NULL throughout.
+/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` interrupts the query, it is NULL
+/// throughout.
 pub(crate) struct DescribeSession {
     id: u64,
     list: ProcessList,
@@ -205,7 +209,8 @@ pub(crate) struct DescribeSession {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ProcessList {
-    /// Of both servers. MySQL responds with an error for as long as any session runs a statement with a character above U+FFFF.
+    /// Of both servers. MySQL responds with an error for as long as any session runs a statement with a character above
+    /// U+FFFF.
     InformationSchema,
     /// Of MySQL only, and empty if its Performance Schema is off.
     PerformanceSchema,

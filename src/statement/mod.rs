@@ -64,7 +64,8 @@ pub(crate) fn push_name<'b, DB: NamedLockBackend>(
     push_bytes(out, name.as_str().as_bytes())
 }
 
-/// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database after `USE`.
+/// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database
+/// after `USE`.
 pub(crate) fn push_table<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, sql: &str) {
     out.unsafe_to_cache_prepared();
     out.push_sql(sql);

@@ -11,15 +11,16 @@ use super::{Statement, backend::NamedLockBackend, push_start};
 
 /// Like [`Select`](super::Select), with a first column that repeats a nonce.
 ///
-/// After a future was dropped, the connection may still have the result of an earlier query, which must not be taken for this one's.
+/// After a future was dropped, the connection may still have the result of an earlier query, which must not be taken
+/// for this one's.
 pub(crate) struct SelectWithNonce<'a, S> {
     pub(crate) statement: &'a S,
     pub(crate) nonce: u64,
 }
 
-/// If a statement was cancelled while it was prepared, the driver takes it for the next one that it prepares. It then executes it with the
-/// wrong values, unless the numbers of parameters differ. With this padding, a release has 31 and the query for a holder 29. An `INSERT` of
-/// several rows and columns never has a prime number.
+/// If a statement was cancelled while it was prepared, the driver takes it for the next one that it prepares. It then
+/// executes it with the wrong values, unless the numbers of parameters differ. With this padding, a release has 31 and
+/// the query for a holder 29. An `INSERT` of several rows and columns never has a prime number.
 const PADDING: &str = ", ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
 
 /// Returns a NULL for each parameter of the padding.

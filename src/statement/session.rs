@@ -34,7 +34,8 @@ impl Statement for Ping {
 /// The variable is a number, or from MariaDB 12 on one of several words.
 const READ_ONLY_IS_SET: &str = "CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')";
 
-/// Pushes whether the server refuses writes. A MariaDB without InnoDB refuses the form that `assumes_innodb`; the other one is slower there.
+/// Pushes whether the server refuses writes. A MariaDB without InnoDB refuses the form that `assumes_innodb`; the other
+/// one is slower there.
 pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, assumes_innodb: bool) {
     out.push_sql("CAST(");
     out.push_sql(READ_ONLY_IS_SET);
@@ -88,14 +89,15 @@ where
 /// Prepared, because as text it would count for the account's `MAX_QUERIES_PER_HOUR`, and might be refused.
 pub(crate) struct KillOwn;
 
-/// The session's id is that of the holder of a lock that no other session uses. `CONNECTION_ID()` may be that of an innocent session: it is the
-/// `pseudo_thread_id`, which anybody may set.
+/// The session's id is that of the holder of a lock that no other session uses. `CONNECTION_ID()` may be that of an
+/// innocent session: it is the `pseudo_thread_id`, which anybody may set.
 pub(crate) fn kill_own() -> String {
     let name = LockName::unused("kill");
     format!("KILL IF(GET_LOCK('{name}', 0), IS_USED_LOCK('{name}'), 0)")
 }
 
-/// For a session that can't be killed: a Galera node without a majority refuses `KILL` of the own session with error 1047, but not this.
+/// For a session that can't be killed: a Galera node without a majority refuses `KILL` of the own session with error
+/// 1047, but not this.
 pub(crate) struct ExpireOwn;
 
 pub(crate) struct Kill(pub(crate) ConnectionId);
@@ -126,7 +128,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for Kill {
 
 not_cached!(KillOwn, ExpireOwn, Kill);
 
-/// As text, around the `KILL` of another session, for a Galera node without a majority. Other servers don't know the variable.
+/// As text, around the `KILL` of another session, for a Galera node without a majority. Other servers don't know the
+/// variable.
 pub(crate) const ALLOW_KILL_WITHOUT_MAJORITY: [&str; 2] =
     ["SET SESSION wsrep_dirty_reads = ON", "SET SESSION wsrep_dirty_reads = DEFAULT"];
 
@@ -212,8 +215,8 @@ pub(crate) struct Leftovers {
 /// The last column is 0 on MySQL; on MariaDB 1, and 2 inside a transaction.
 pub(crate) struct ReleaseAllLocks;
 
-/// Only for MySQL, and without effect: it chooses for the next transaction the level that this would have anyway. But inside
-/// a transaction it is refused, with error 1568 (MySQL manual, "SET TRANSACTION Statement").
+/// Only for MySQL, and without effect: it chooses for the next transaction the level that this would have anyway. But
+/// inside a transaction it is refused, with error 1568 (MySQL manual, "SET TRANSACTION Statement").
 #[derive(Clone, Copy)]
 pub(crate) struct FailInTransaction;
 
@@ -253,9 +256,9 @@ impl Statement for ReleaseAllLocks {
 /// As text: what Diesel's own roll-back sends.
 pub(crate) const ROLLBACK: &str = "ROLLBACK";
 
-/// To be sent right after the failure, as text (not preparable on MySQL), and one by one: of a batch of two that `KILL QUERY`
-/// interrupts in between, the server has announced a second result that never comes. Without a condition, the second leaves its
-/// variable as it was.
+/// To be sent right after the failure, as text (not preparable on MySQL), and one by one: of a batch of two that
+/// `KILL QUERY` interrupts in between, the server has announced a second result that never comes. Without a condition,
+/// the second leaves its variable as it was.
 ///
 /// Not to be sent twice: a statement that fails leaves its own number instead.
 pub(crate) const GET_DIAGNOSTICS: [&str; 2] = [

@@ -19,9 +19,9 @@ pub(crate) const MAX_BATCH: usize = 10;
 
 /// Acquires the locks in their order, up to the first that is not free. Never waits.
 ///
-/// A lock that is not free is not requested: one that this session holds is not counted up. `ELT` keeps the NULL of a `GET_LOCK`.
-/// `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in any order. `CASE f(?) WHEN …` is
-/// no alternative, because MySQL 5.7 binds that parameter last.
+/// A lock that is not free is not requested: one that this session holds is not counted up. `ELT` keeps the NULL of a
+/// `GET_LOCK`. `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in
+/// any order. `CASE f(?) WHEN …` is no alternative, because MySQL 5.7 binds that parameter last.
 ///
 /// There are always `MAX_BATCH` attempts. Those beyond the names repeat the last one, which is not free then.
 pub(crate) struct GetLocks<'a> {

@@ -1,7 +1,8 @@
 //! Slots behind a turnstile: passing it, and acquiring the first slot that is free.
 //!
-//! `CASE` evaluates its conditions in their order, and no branch but its own. So the slots are tried in the turn only, and the turnstile
-//! is released once, by the branch that has acquired the last slot. `ELT` is used as in [`GetLocks`](super::several::GetLocks).
+//! `CASE` evaluates its conditions in their order, and no branch but its own. So the slots are tried in the turn only,
+//! and the turnstile is released once, by the branch that has acquired the last slot. `ELT` is used as in
+//! [`GetLocks`](super::several::GetLocks).
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment},
@@ -18,7 +19,8 @@ use crate::{
 /// The server's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// The session holds this slot now, and did not before. 0 is the first slot. If it is the last one, the turnstile was released.
+    /// The session holds this slot now, and did not before. 0 is the first slot. If it is the last one, the turnstile
+    /// was released.
     Slot(usize),
     /// The session holds this slot now, but did not hold the turnstile that it should have released.
     SlotOnly(usize),
@@ -41,7 +43,8 @@ const UNDER_PSEUDO_ID: i64 = -3;
 /// More than there are attempts. Multiplies the number of the attempt.
 const SLOT_ONLY: i64 = 1000;
 
-/// In milliseconds: no limit to a statement that does not wait for long. The session's own `max_execution_time` may be shorter.
+/// In milliseconds: no limit to a statement that does not wait for long. The session's own `max_execution_time` may be
+/// shorter.
 const TIME_LIMIT: u32 = 60_000;
 
 /// `slot` returns the slot of an attempt, of which the first is 0.
@@ -95,8 +98,8 @@ fn push_attempts<'b, DB: NamedLockBackend>(
 ///
 /// If the slot is the last one that is wanted, the turnstile is released. Otherwise it is held.
 ///
-/// There are always `SIZE` attempts, so that the statement has a static id (see `driver::close`). Those beyond the slots
-/// repeat the last one, which is not free then.
+/// There are always `SIZE` attempts, so that the statement has a static id (see `driver::close`). Those beyond the
+/// slots repeat the last one, which is not free then.
 pub(crate) struct Enter<'a, const SIZE: usize, const IS_LAST: bool>(pub(crate) &'a Slots);
 
 /// The response to [`Enter`].
@@ -157,8 +160,8 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
 
 /// Pauses, and then acquires the first slot that is free. For the session that holds the turnstile.
 ///
-/// MariaDB pauses by waiting for one of the slots, so it wakes up at once if that becomes free. Also, a `SLEEP` there may survive a `KILL` by
-/// two seconds. MySQL waits for whole seconds only, so it sleeps.
+/// MariaDB pauses by waiting for one of the slots, so it wakes up at once if that becomes free. Also, a `SLEEP` there
+/// may survive a `KILL` by two seconds. MySQL waits for whole seconds only, so it sleeps.
 pub(crate) struct TakeSlot<'a> {
     pub(crate) slots: &'a Slots,
     /// Those that this session does not hold. The first one is waited for.
@@ -311,5 +314,6 @@ impl Statement for CountHeld<'_> {
     }
 }
 
-// Cached by their texts, which differ with the number of names, and with whether it is the last slot. `FirstHeld` is rare.
+// Cached by their texts, which differ with the number of names, and with whether it is the last slot. `FirstHeld` is
+// rare.
 not_cached!(TakeSlot<'_>, FirstHeld<'_>, IsAnyFree<'_>, CountHeld<'_>);

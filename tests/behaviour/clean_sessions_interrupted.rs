@@ -12,8 +12,8 @@ use testkit::{logged::logged, round_trips::session_status, world::*};
 
 type Clean = PooledConnection<CleanSessions<Manager>>;
 
-/// Checks a connection in whose statements are interrupted from then on, as often as said, if their SQL contains a text. Tells the
-/// warnings, whether the connection was kept, and how many roll-backs its session has made.
+/// Checks a connection in whose statements are interrupted from then on, as often as said, if their SQL contains a
+/// text. Tells the warnings, whether the connection was kept, and how many roll-backs its session has made.
 fn interrupted_at_check_in(times: u32, sql: &str, leave: fn(&mut Clean)) -> (Vec<String>, bool, i64) {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let manager = CleanSessions::new(Manager::new(proxy.url()));

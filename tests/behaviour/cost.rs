@@ -76,8 +76,9 @@ fn names_and_timeouts_share_the_prepared_statements() {
     }
 }
 
-/// On MySQL, such a timeout is an error of its statement, after which nothing that stays prepared need be dropped. On a server of its own,
-/// because MySQL does not describe the holder while any session runs a statement with a character beyond `utf8mb3`. That drops it.
+/// On MySQL, such a timeout is an error of its statement, after which nothing that stays prepared need be dropped. On a
+/// server of its own, because MySQL does not describe the holder while any session runs a statement with a character
+/// beyond `utf8mb3`. That drops it.
 #[test]
 fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() {
     let server = Server::start(server().product()).expect("a server");

@@ -1,4 +1,5 @@
-//! The facts about servers and Diesel that this crate relies on. If an upgrade changes one of them, a test fails here first.
+//! The facts about servers and Diesel that this crate relies on. If an upgrade changes one of them, a test fails here
+//! first.
 
 use std::{
     fs,
@@ -84,8 +85,8 @@ fn a_latin1_client_meets_a_lock_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_
     }
 }
 
-/// How `all_of` finds one place for all names that MySQL takes for one: by a fixed table (`name/folding.rs`) of what `char::to_lowercase` gives,
-/// its first character.
+/// How `all_of` finds one place for all names that MySQL takes for one: by a fixed table (`name/folding.rs`) of what
+/// `char::to_lowercase` gives, its first character.
 #[test]
 fn mysql_folds_no_two_characters_into_one_that_rust_keeps_apart() {
     #[derive(QueryableByName)]

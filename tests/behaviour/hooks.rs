@@ -55,7 +55,8 @@ fn lock_is_free_after_a_hook_panics_at_the_acquire_or_at_the_release() {
     }
 }
 
-/// The inner section must not release the outer section's lock. So that the outer one can't continue without it, it loses its session.
+/// The inner section must not release the outer section's lock. So that the outer one can't continue without it, it
+/// loses its session.
 #[test]
 fn an_outer_section_does_not_continue_without_its_lock_after_a_hook_panics_at_a_refused_re_entry() {
     let (mut conn, name) = (connect(), fresh("hook_outer"));

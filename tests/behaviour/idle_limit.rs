@@ -36,8 +36,8 @@ type Outcome<T> = Result<T, NamedLockError>;
 
 /// A thread of a busy machine may stand still for seconds, which must not end a session before its time.
 const BOUND: Duration = Duration::from_secs(5);
-/// The server ends the session after the bound, and takes a moment for it, longer on a busy machine. Its own timeouts are half a
-/// minute or more.
+/// The server ends the session after the bound, and takes a moment for it, longer on a busy machine. Its own timeouts
+/// are half a minute or more.
 const MARGIN: Duration = Duration::from_secs(10);
 
 fn limit(bound: Duration) -> IdleLimit {

@@ -1,4 +1,5 @@
-//! `KILL QUERY` at each statement of a section, several times in a row: no healthy session is killed, and the outcome is right.
+//! `KILL QUERY` at each statement of a section, several times in a row: no healthy session is killed, and the outcome
+//! is right.
 
 use std::{mem, thread, time::Duration};
 
@@ -51,7 +52,8 @@ impl Interrupted {
     }
 }
 
-/// Runs `section` on a connection of its own, for each number of interruptions. What is held afterwards is checked here.
+/// Runs `section` on a connection of its own, for each number of interruptions. What is held afterwards is checked
+/// here.
 fn for_all_times(place: &str, section: impl Fn(&Interrupted, &mut DbConnection)) {
     for times in TIMES {
         let interrupted = Interrupted::new(times);

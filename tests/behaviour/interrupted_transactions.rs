@@ -14,7 +14,8 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
 
-/// A section whose transaction ends with `outcome`, and is interrupted so many times from then on. Its session must live.
+/// A section whose transaction ends with `outcome`, and is interrupted so many times from then on. Its session must
+/// live.
 fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_transaction"));
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
@@ -64,8 +65,8 @@ fn a_commit_of_a_sections_transaction_that_is_interrupted_is_reported_and_does_n
     }
 }
 
-/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on; `swallow` is what the
-/// closure makes of Diesel's error. The session must live, but not in the pool.
+/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on; `swallow`
+/// is what the closure makes of Diesel's error. The session must live, but not in the pool.
 fn interrupted_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>) -> Section<Result<(), Error>> {
     let (proxy, name, table) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_own"), fresh("t"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).expect("a table");

@@ -1,5 +1,5 @@
-//! What a closure leaves in its session besides transactions and locks: the section's release does not stumble over it, and does
-//! not end it.
+//! What a closure leaves in its session besides transactions and locks: the section's release does not stumble over it,
+//! and does not end it.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::CleanSessions};

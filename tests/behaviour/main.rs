@@ -1,4 +1,5 @@
-//! The crate against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
+//! The crate against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of
+//! `DATABASE_URL`.
 
 mod clean_sessions;
 mod clean_sessions_interrupted;

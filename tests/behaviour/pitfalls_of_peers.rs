@@ -32,8 +32,8 @@ fn read(conn: &mut DbConnection, table: &str) -> Option<i64> {
     number(conn, &format!("SELECT CAST(n AS SIGNED) AS number FROM {table}"))
 }
 
-/// Error 1205, "Lock wait timeout exceeded", and a named lock that was not free: told apart by their variants, for Diesel
-/// tells no numbers.
+/// Error 1205, "Lock wait timeout exceeded", and a named lock that was not free: told apart by their variants, for
+/// Diesel tells no numbers.
 #[test]
 fn a_row_lock_and_a_named_lock_that_time_out_are_different_errors() {
     let (table, name) = (counter(), fresh("told_apart"));

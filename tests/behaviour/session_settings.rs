@@ -197,8 +197,8 @@ fn a_wait_is_a_timeout_also_in_a_session_that_keeps_no_errors() {
     });
 }
 
-/// MariaDB's error says what it is by its SQLSTATE, too. MySQL's (3058) has a number only, which such a session does not tell, so
-/// that there it is `Interrupted`. Both are transient, and the lock is free.
+/// MariaDB's error says what it is by its SQLSTATE, too. MySQL's (3058) has a number only, which such a session does
+/// not tell, so that there it is `Interrupted`. Both are transient, and the lock is free.
 #[test]
 fn a_deadlock_is_reported_also_in_a_session_that_keeps_no_errors() {
     let (a, b, both_hold) = (fresh("no_errors_a"), fresh("no_errors_b"), Barrier::new(2));

@@ -1,4 +1,5 @@
-//! Several locks by one statement: those that are free are acquired at once, the others are waited for, and all are released so.
+//! Several locks by one statement: those that are free are acquired at once, the others are waited for, and all are
+//! released so.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},

@@ -1,4 +1,5 @@
-//! The program `named-lock`, as its users run it: in a terminal, in a script, and as cron would, without an environment.
+//! The program `named-lock`, as its users run it: in a terminal, in a script, and as cron would, without an
+//! environment.
 //!
 //! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 

@@ -193,7 +193,8 @@ mod slow {
         let leader = election.campaign(SOON).unwrap();
         let entries = || std::fs::read_to_string(log.path()).unwrap().matches("read_only").count();
         let before = entries();
-        // This outlasts the default idle limit, in which the leader pings three times and the candidate renews its wait.
+        // This outlasts the default idle limit, in which the leader pings three times and the candidate renews its
+        // wait.
         assert!(election.campaign(Duration::from_secs(17)).unwrap_err().is_timeout());
         assert!(leader.is_leader());
         assert_eq!(entries() - before, usize::from(!is_mysql()), "only the candidate's first check is logged");

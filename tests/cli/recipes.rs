@@ -8,7 +8,8 @@ use testkit::{database::database, program::Program, world::*};
 
 use crate::fixture::*;
 
-/// Returns the rest of the line that begins with `prefix`, and the folder that replaces `/srv/shop`, with `program` in it.
+/// Returns the rest of the line that begins with `prefix`, and the folder that replaces `/srv/shop`, with `program` in
+/// it.
 fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
     let folder = tempfile::tempdir().unwrap();

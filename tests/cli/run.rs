@@ -209,7 +209,8 @@ fn a_terminal_shows_who_is_waited_for() {
     program.stdout.wait_for("my turn");
 }
 
-/// The terminal sends it to the command itself. Here the command has left the terminal, so one that comes would be ours.
+/// The terminal sends it to the command itself. Here the command has left the terminal, so one that comes would be
+/// ours.
 #[test]
 fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
     let name = fresh("typed");
@@ -302,7 +303,8 @@ fn the_session_outlives_the_server_s_idle_timeout() {
     let mut program = Program::start(&mut command);
     assert_eq!(program.status(), 0, "{}", program.stderr);
 
-    // As short as the usual time between two queries. On a busy machine, the session may be idle for that long before the first.
+    // As short as the usual time between two queries. On a busy machine, the session may be idle for that long before
+    // the first.
     conn.batch_execute("SET GLOBAL wait_timeout = 1").expect("an account of its own");
     wait_until("a session that lives", || status("short", &["--url", server.url(), "true"]) == 0);
 }

@@ -19,8 +19,8 @@ fn folder() -> &'static PathBuf {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
         let release = if cfg!(debug_assertions) { None } else { Some("--release") };
         let mut build = Command::new(env!("CARGO"));
-        // What cargo tells a test. Build scripts that read it (that of `ring`) would run again, and much would be built again, here and
-        // then once more for whoever builds without it.
+        // What cargo tells a test. Build scripts that read it (that of `ring`) would run again, and much would be built
+        // again, here and then once more for whoever builds without it.
         for (variable, _) in env::vars_os() {
             let is_of = |prefix| variable.to_str().is_some_and(|name| name.starts_with(prefix));
             if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") || is_of("CARGO_CFG_") {

@@ -61,7 +61,8 @@ impl<'s> Room<'s> {
 
     fn of(runtime: std::io::Result<Runtime>, fixture: &'s Fixture, url: &str) -> Self {
         let runtime = runtime.expect("a runtime");
-        // Otherwise mysql_async leaves a network on this host for the server's socket. What else stands there is for the C library.
+        // Otherwise mysql_async leaves a network on this host for the server's socket. What else stands there is for
+        // the C library.
         let url = format!("{}?prefer_socket=false", url.split('?').next().unwrap_or(url));
         let builder = bb8::Pool::builder().max_size(1).connection_timeout(PATIENCE);
         let pool = runtime.block_on(builder.build(Manager::new(url))).expect("a pool");

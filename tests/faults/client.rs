@@ -25,8 +25,8 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// In a child: says its connection id, then that it holds the lock, then holds it for as long as somebody holds its standard
-/// input.
+/// In a child: says its connection id, then that it holds the lock, then holds it for as long as somebody holds its
+/// standard input.
 pub fn main(arguments: &[String]) {
     let mut conn = connect(&arguments[0]);
     child::say(id(&mut conn));

@@ -16,7 +16,8 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("connection_swapped", connection_swapped, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_forgotten", connection_forgotten, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_replaced", connection_replaced, &[ConnectionSwapped]).pool(&[Replaced]),
-        // The session is as good as ever, and yet another session held the lock meanwhile. What somebody else holds now stays theirs.
+        // The session is as good as ever, and yet another session held the lock meanwhile. What somebody else holds now
+        // stays theirs.
         scenario("lock_released_by_hand", lock_released_by_hand, &[Lost]).since("the thief's release").pool(&[Kept]),
         // Diesel does not see a raw BEGIN, nor do we: the lock is released, and the transaction stays open.
         scenario("raw_begin_left_open", raw_begin_left_open, &[Ok]).pool(&[Kept]),

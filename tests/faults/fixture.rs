@@ -86,8 +86,8 @@ impl Fixture {
         !self.server.product().is_mariadb()
     }
 
-    /// Whether `KILL QUERY` can interrupt so short a statement as a release. MariaDB hardly ever looks for a kill there, and
-    /// on one processor the statement is over before the kill has its turn.
+    /// Whether `KILL QUERY` can interrupt so short a statement as a release. MariaDB hardly ever looks for a kill
+    /// there, and on one processor the statement is over before the kill has its turn.
     pub fn short_statements_are_interrupted(&self) -> bool {
         self.is_mysql() && thread::available_parallelism().is_ok_and(|processors| processors.get() > 1)
     }
@@ -355,8 +355,8 @@ impl Fixture {
         self.sessions.lock().unwrap().push(session);
     }
 
-    /// Checks the rules of recovery: the section after the fault, begun at `start`, has succeeded in time on `session`, and the server soon
-    /// has only one session for each pool.
+    /// Checks the rules of recovery: the section after the fault, begun at `start`, has succeeded in time on `session`,
+    /// and the server soon has only one session for each pool.
     pub fn served(&self, known: bool, session: u64, start: Instant) {
         self.check(start.elapsed() < SOON, "the next section came too late");
         let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();

@@ -22,8 +22,8 @@ use crate::{
 
 pub const OFTEN: Duration = Duration::from_millis(20);
 
-/// The idle limit of a guard, if it has one: after it, the server kills a session that it does not hear. A busy machine may be late with
-/// the pings, by seconds.
+/// The idle limit of a guard, if it has one: after it, the server kills a session that it does not hear. A busy machine
+/// may be late with the pings, by seconds.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(10);
 pub const FREE_WHEN_IDLE: Duration = IDLE_LIMIT.saturating_add(SOON);
 
@@ -161,7 +161,8 @@ fn dropped_by_a_panic(fixture: &Fixture) {
     fixture.serves(&pool);
 }
 
-/// In a child: prints that it holds the lock. When told to continue, prints whether it is lost, and the outcome of the release.
+/// In a child: prints that it holds the lock. When told to continue, prints whether it is lost, and the outcome of the
+/// release.
 pub fn main(arguments: &[String]) {
     let lock = NamedLock::new(&arguments[1]).expect("a valid name").idle_limit(IDLE_LIMIT);
     let guard = lock.acquire(connect(&arguments[0])).unwrap_or_else(|failed| panic!("{failed}"));

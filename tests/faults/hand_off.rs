@@ -23,11 +23,13 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // One of them is `Lost`. If the server says that the lock is held before it notices the kill, that is the next one.
+        // One of them is `Lost`. If the server says that the lock is held before it notices the kill, that is the next
+        // one.
         scenario("connection_killed_at_the_hand_off", connection_killed, &[Lost, Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // Interrupted several times in a row, the first one can't be shown to be alone (Lost), and the next one starts afresh.
+        // Interrupted several times in a row, the first one can't be shown to be alone (Lost), and the next one starts
+        // afresh.
         scenario("query_killed_at_the_hand_off", query_killed, &[Ok])
             .perhaps(&[Lost, Interrupted])
             .free_within(SOON)
@@ -92,7 +94,8 @@ fn connection_killed(fixture: &Fixture) {
     }
 }
 
-/// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have interrupted.
+/// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have
+/// interrupted.
 fn query_killed(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();

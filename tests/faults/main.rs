@@ -1,9 +1,10 @@
 //! The fault matrix: what a section promises, under every fault that we can make happen to it, on real servers.
 //!
-//! Each scenario declares what its caller is to see, how soon the lock is free for somebody else, and what the
-//! pool serves afterwards. Always besides: no value or error of the work is lost, and a bystander's session is unharmed.
-//! After the fault, the pool's next section succeeds within `SOON`, and the sessions that the pool has replaced end within `SOON`.
-//! `cargo test --test faults --all-features [PART OF A NAME]` ends with one report; `TEST_SERVER` names the server.
+//! Each scenario declares what its caller is to see, how soon the lock is free for somebody else, and what the pool
+//! serves afterwards. Always besides: no value or error of the work is lost, and a bystander's session is unharmed.
+//! After the fault, the pool's next section succeeds within `SOON`, and the sessions that the pool has replaced end
+//! within `SOON`. `cargo test --test faults --all-features [PART OF A NAME]` ends with one report; `TEST_SERVER` names
+//! the server.
 
 mod async_room;
 mod client;

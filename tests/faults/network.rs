@@ -21,7 +21,8 @@ pub const WAIT_TIMEOUT_OF_ONE_SECOND: Duration = WAIT_TIMEOUT.saturating_add(SOO
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The section waits for the response to its release, for as long as the silence lasts: nothing is said too early.
+        // The section waits for the response to its release, for as long as the silence lasts: nothing is said too
+        // early.
         scenario("network_partition_while_holding_then_resumed", partition_while_holding_then_resumed, &[Ok])
             .pool(&[Kept]),
         scenario("network_partition_while_holding_then_closed", partition_while_holding_then_closed, &[Lost])

@@ -1,4 +1,5 @@
-//! Permits, and a lock that is held alone: what befalls any lock, and what befalls the first in line, whom others wait behind.
+//! Permits, and a lock that is held alone: what befalls any lock, and what befalls the first in line, whom others wait
+//! behind.
 
 use std::{
     thread::{self, Scope, ScopedJoinHandle},
@@ -22,7 +23,8 @@ use crate::{
 /// A server looks once a second whether the client of a session is still there that waits in its queue.
 const A_LOOK: Duration = Duration::from_secs(1);
 
-/// The timeout of the waiters behind a network partition, of which the server learns nothing. It must not expire earlier.
+/// The timeout of the waiters behind a network partition, of which the server learns nothing. It must not expire
+/// earlier.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The `wait_timeout` of their sessions, which must not pass between two of their statements.

@@ -1,4 +1,5 @@
-//! Pools that make it harder: of one connection, without a test at the checkout, or with connections that stay open when removed.
+//! Pools that make it harder: of one connection, without a test at the checkout, or with connections that stay open
+//! when removed.
 
 use std::{
     sync::{Arc, Mutex},

@@ -12,7 +12,8 @@ use crate::{fixture::Fixture, lock::Kind};
 /// The lock is free for others before the section has returned: their first, unwaiting attempt succeeds.
 pub const AT_ONCE: Duration = Duration::ZERO;
 
-/// For a session that the server has to end: it takes milliseconds. On a busy machine, each thread on the way may not run for seconds.
+/// For a session that the server has to end: it takes milliseconds. On a busy machine, each thread on the way may not
+/// run for seconds.
 pub const SOON: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]

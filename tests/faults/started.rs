@@ -35,8 +35,8 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// In a child: says who it has started under its lock; then releases it, is told that the other process has ended, and says
-/// whether the connection is healthy.
+/// In a child: says who it has started under its lock; then releases it, is told that the other process has ended, and
+/// says whether the connection is healthy.
 pub fn main(arguments: &[String]) {
     let [url, name, _, releases, idle_limit, parent] = arguments else { panic!("{arguments:?}") };
     let mut lock = NamedLock::new(&**name).expect("a valid name").timeout(PATIENCE);

@@ -166,7 +166,8 @@ async fn on_a_connection_that_is_out_of_step_there_is_no_token() {
     assert_free_soon(&name);
 }
 
-/// The check is prepared, so that its next response, on a connection that is out of step, can be that to the dropped query.
+/// The check is prepared, so that its next response, on a connection that is out of step, can be that to the dropped
+/// query.
 // Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_gets_no_response_from_an_earlier_query() {

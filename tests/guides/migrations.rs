@@ -7,7 +7,8 @@ use testkit::{database::database, world::*};
 
 const REMEDY: &str = "SET SESSION wait_timeout = 600";
 
-/// Runs a migration that sends one statement, and then computes until the server has closed another session after 6 idle seconds.
+/// Runs a migration that sends one statement, and then computes until the server has closed another session after 6
+/// idle seconds.
 fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
     let migration = RustMigration::new(move |conn: &mut MysqlConnection| {
         conn.batch_execute(statement)?;

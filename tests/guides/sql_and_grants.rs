@@ -1,4 +1,5 @@
-//! docs/sql-and-grants.md is true. `tests/operator/privileges.rs` and `tests/migration/own_tables.rs` test its other grants.
+//! docs/sql-and-grants.md is true. `tests/operator/privileges.rs` and `tests/migration/own_tables.rs` test its other
+//! grants.
 
 use std::{error::Error, sync::mpsc, time::Duration};
 

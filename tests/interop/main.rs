@@ -1,5 +1,5 @@
-//! Clients that others wrote, in other languages, beside sections and a pool of this crate, on one lock: `TEST_SERVER=mariadb` (the
-//! default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
+//! Clients that others wrote, in other languages, beside sections and a pool of this crate, on one lock:
+//! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
 //!
 //! All of them increment a number in a file that nothing but the lock protects.
 
@@ -46,7 +46,8 @@ fn ruby_with_mysql2_sections_and_a_pool_never_overlap() {
     contend(&ruby, "with_mysql2.rb");
 }
 
-/// What the others would show if the lock were none. On a busy machine, one thread may be done before the next one begins.
+/// What the others would show if the lock were none. On a busy machine, one thread may be done before the next one
+/// begins.
 #[test]
 fn without_a_lock_increments_are_lost() {
     wait_until("an increment to be lost", || {

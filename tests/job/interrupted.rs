@@ -68,7 +68,8 @@ fn an_end_is_recorded_however_often_it_is_interrupted() {
     }
 }
 
-/// Diesel sends no second `ROLLBACK`. What the work wrote is undone before its end is recorded, and so is what it wrote afterwards.
+/// Diesel sends no second `ROLLBACK`. What the work wrote is undone before its end is recorded, and so is what it wrote
+/// afterwards.
 #[test]
 fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_failure() {
     let database = database_with_ledger();
@@ -121,7 +122,8 @@ fn the_status_is_told_however_often_its_queries_are_interrupted() {
     }
 }
 
-/// Real ones, at any moment. What interrupts the lock itself is an error, after which no run may be missing or too many.
+/// Real ones, at any moment. What interrupts the lock itself is an error, after which no run may be missing or too
+/// many.
 #[test]
 fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
     let database = database_with_ledger();

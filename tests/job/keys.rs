@@ -100,7 +100,8 @@ fn a_caller_that_waits_in_vain_learns_whether_another_key_is_running() {
     }
 }
 
-/// With `innodb_snapshot_isolation`, a transaction is rolled back if it writes a row that has changed since its snapshot.
+/// With `innodb_snapshot_isolation`, a transaction is rolled back if it writes a row that has changed since its
+/// snapshot.
 #[test]
 fn a_raw_transaction_of_one_key_commits_although_another_key_ran_meanwhile() {
     let (database, job) = (database_with_ledger(), job("raw").lock_per_key());

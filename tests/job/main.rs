@@ -1,4 +1,5 @@
-//! Singleton jobs on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
+//! Singleton jobs on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of
+//! `DATABASE_URL`.
 
 mod backfills;
 mod bad_input;

@@ -1,5 +1,5 @@
-//! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was dropped is not
-//! closed before `DROP DATABASE` waits for its transaction.
+//! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was
+//! dropped is not closed before `DROP DATABASE` waits for its transaction.
 
 use std::{
     fmt,

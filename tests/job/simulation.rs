@@ -1,5 +1,5 @@
-//! A nightly job runs for 90 days in two databases, on blocking and async hosts, with skewed clocks, outages, failures, killed runs,
-//! backfills and changes of its offset. `JOB_SEED` chooses another history.
+//! A nightly job runs for 90 days in two databases, on blocking and async hosts, with skewed clocks, outages, failures,
+//! killed runs, backfills and changes of its offset. `JOB_SEED` chooses another history.
 
 use std::{
     env, thread,
@@ -92,7 +92,8 @@ struct Site {
 }
 
 impl Site {
-    /// The hosts that are up fire together, some early and some late. Unless all are down, returns their runs and how these had to end.
+    /// The hosts that are up fire together, some early and some late. Unless all are down, returns their runs and how
+    /// these had to end.
     fn tick(&mut self, job: &SingletonJob, at: Duration) -> Option<(Vec<JobRun>, End)> {
         let Self { hosts, database, random } = self;
         let end = random.choice([End::Success, End::Success, End::Failure, End::Killed]).unwrap();

@@ -118,7 +118,8 @@ fn what_work_that_fails_leaves_uncommitted_is_rolled_back_and_the_failure_is_rec
     }
 }
 
-/// Another session keeps the ledger's row locked. The next `BEGIN` on the connection would commit what the closure has written.
+/// Another session keeps the ledger's row locked. The next `BEGIN` on the connection would commit what the closure has
+/// written.
 #[test]
 fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
     let database = database_with_ledger();
@@ -181,7 +182,8 @@ fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back
     assert_eq!(written(&database), Some(0));
 }
 
-/// A commit that waits for a backup and is killed may have been a rollback. On a server of its own, since all others wait, too.
+/// A commit that waits for a backup and is killed may have been a rollback. On a server of its own, since all others
+/// wait, too.
 #[test]
 fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_reported_as_run() {
     let server = Server::start(server().product()).expect("a server");

@@ -14,7 +14,8 @@ use crate::fixture::*;
 const CHILD_TEST: [&str; 3] =
     ["--exact", "processes::a_leader_that_is_killed_is_followed_by_another_process", "--nocapture"];
 
-/// In a child: prints its session, and when it leads. When told to continue, prints whether it still leads, and resigns.
+/// In a child: prints its session, and when it leads. When told to continue, prints whether it still leads, and
+/// resigns.
 fn child_main(arguments: &[String]) {
     let [url, name, limit] = arguments else { panic!("three arguments: {arguments:?}") };
     let limit = Duration::from_secs(limit.parse().expect("a number"));

@@ -108,8 +108,8 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
     assert!(!database.has_table("one"));
 }
 
-/// The harness's query waits for a row that is locked, and is killed after the server has begun its response: run again from
-/// Diesel's statement cache, it would wait for ever with libmariadb.
+/// The harness's query waits for a row that is locked, and is killed after the server has begun its response: run again
+/// from Diesel's statement cache, it would wait for ever with libmariadb.
 #[test]
 fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (database, migrations) = (database(), three_tables());

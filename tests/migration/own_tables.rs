@@ -10,7 +10,8 @@ use testkit::{backend::DbConnection, formats::*, world::*};
 
 use crate::fixture::*;
 
-/// Returns the columns and constraints of both tables. Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from MySQL.
+/// Returns the columns and constraints of both tables. Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from
+/// MySQL.
 fn definitions(conn: &mut DbConnection) -> Vec<String> {
     let mut lines = Vec::new();
     for (view, columns) in [

@@ -29,8 +29,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait for an
-/// response that never comes, while the server waits for the next statement.
+/// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait
+/// for an response that never comes, while the server waits for the next statement.
 #[test]
 fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
     const SIDE_BY_SIDE: u64 = 6;
@@ -74,7 +74,8 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let mut keeper = hold_elsewhere(&gate);
     assert_eq!(get_lock(&mut keeper.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
-    // What creates a table ends Diesel's transaction. The batch does not end before the interruption, which could meet the release instead.
+    // What creates a table ends Diesel's transaction. The batch does not end before the interruption, which could meet
+    // the release instead.
     let up = format!("CREATE TABLE short (id INT);\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();

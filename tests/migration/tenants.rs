@@ -1,4 +1,5 @@
-//! One connection that serves several databases by `USE`. A prepared statement stays in the database that it was prepared in.
+//! One connection that serves several databases by `USE`. A prepared statement stays in the database that it was
+//! prepared in.
 
 use diesel::{
     connection::{CacheSize, SimpleConnection},

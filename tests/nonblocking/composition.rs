@@ -17,7 +17,8 @@ fn lock() -> NamedLock {
     NamedLock::new(fresh("nested")).unwrap()
 }
 
-/// Tests that eight nested sections of one form work on the stack of a test, and that their future is as large as that of one.
+/// Tests that eight nested sections of one form work on the stack of a test, and that their future is as large as that
+/// of one.
 macro_rules! nests {
     ($test:ident, |$conn:ident, $locks:ident, $work:ident| $section:expr) => {
         #[tokio::test]

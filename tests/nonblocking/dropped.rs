@@ -250,8 +250,8 @@ fn without_a_runtime_the_lock_is_free_too() {
     assert_free_soon(&name);
 }
 
-/// As `timeout(statement)` in the closure: the connection would respond to the next query with the last response. The statement waits for
-/// the lock `gate` until it is dropped.
+/// As `timeout(statement)` in the closure: the connection would respond to the next query with the last response. The
+/// statement waits for the lock `gate` until it is dropped.
 async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &str) {
     let (gate, id) = (fresh("gate"), id(conn).await);
     let elsewhere = hold_elsewhere(&gate);

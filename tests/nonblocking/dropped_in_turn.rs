@@ -1,5 +1,5 @@
-//! A section of a `NamedLockPool` that is dropped at each of its awaits, its check-out among them: on a pool of one, the next checkout
-//! meets what is left.
+//! A section of a `NamedLockPool` that is dropped at each of its awaits, its check-out among them: on a pool of one,
+//! the next checkout meets what is left.
 
 use std::{future::poll_fn, pin::pin, task::Poll};
 
@@ -41,8 +41,8 @@ async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
 /// Lets `section` be dropped at one await after the other.
 async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
-    /// A response that is there already is not waited for, so that an await is not always the same one. On a busy machine, that is
-    /// most of them.
+    /// A response that is there already is not waited for, so that an await is not always the same one. On a busy
+    /// machine, that is most of them.
     const ROUNDS: u32 = 4;
     /// Each drops one section at least.
     const MOST_ROUNDS: u32 = 2 * AWAITS;

@@ -1,4 +1,5 @@
-//! `KILL QUERY` at the statements of an async section, several times in a row: the outcome is right, and the session lives.
+//! `KILL QUERY` at the statements of an async section, several times in a row: the outcome is right, and the session
+//! lives.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Sections on the connections of `diesel-async`, on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Sections on the connections of `diesel-async`, on a real server: `TEST_SERVER=mariadb` (the default) or
+//! `TEST_SERVER=mysql`.
 
 #[cfg(feature = "migrations")]
 mod character_sets;

@@ -19,8 +19,8 @@ struct Counter {
     value: String,
 }
 
-/// What a session has sent to its server: statements executed, each of them a round trip; those prepared and those closed, each
-/// one more; and sessions killed.
+/// What a session has sent to its server: statements executed, each of them a round trip; those prepared and those
+/// closed, each one more; and sessions killed.
 type Counts = [i64; 4];
 
 async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {

@@ -232,7 +232,8 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
                 let start = Instant::now();
-                // Polled right after the pings: since the start, one of them was sent and got a response, and no other one is under way.
+                // Polled right after the pings: since the start, one of them was sent and got a response, and no other
+                // one is under way.
                 poll_fn(|_| -> Poll<()> {
                     let elapsed = start.elapsed();
                     is_responded.store(watch.silent_for() < elapsed, Ordering::Relaxed);

@@ -15,7 +15,8 @@ use test_server::Server;
 
 use testkit::{backend::DbConnection, clusters::start, world::*};
 
-/// Makes the shared server list its locks. Returns whether it is a MariaDB without its plugin, which then uses the Performance Schema.
+/// Makes the shared server list its locks. Returns whether it is a MariaDB without its plugin, which then uses the
+/// Performance Schema.
 pub fn lacks_plugin() -> bool {
     static LACKS_PLUGIN: OnceLock<bool> = OnceLock::new();
     *LACKS_PLUGIN.get_or_init(|| {

@@ -1,4 +1,5 @@
-//! HAProxy, which cuts what is idle for longer than its timeouts: sessions in a section, and sessions that wait for a lock.
+//! HAProxy, which cuts what is idle for longer than its timeouts: sessions in a section, and sessions that wait for a
+//! lock.
 
 use std::{thread, time::Duration};
 

@@ -1,7 +1,7 @@
 //! An operator's query that `KILL QUERY` interrupts returns the right result or none.
 //!
-//! Servers respond to some queries that were interrupted, without an error, as if there were nothing: a subquery of `EXISTS` that is
-//! interrupted is false.
+//! Servers respond to some queries that were interrupted, without an error, as if there were nothing: a subquery of
+//! `EXISTS` that is interrupted is false.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -38,7 +38,8 @@ fn under_a_rain_of_kill_query(
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
-                // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer on a busy machine.
+                // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer
+                // on a busy machine.
                 thread::sleep(Duration::from_micros(fastrand::u64(..1000 << start.elapsed().as_secs().min(10))));
             }
         });

@@ -21,7 +21,8 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The configuration is made from the proxy's port and a folder of its own. Returns `None` if the program is not installed.
+    /// The configuration is made from the proxy's port and a folder of its own. Returns `None` if the program is not
+    /// installed.
     pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Option<Self> {
         let unpacked = unpacked()?;
         let (port, folder) = (low_port(), tempfile::tempdir().expect("a folder"));

@@ -1,4 +1,5 @@
-//! Proxies that serve a client by two sessions. They execute only the statement that was prepared last, so its cache must be off.
+//! Proxies that serve a client by two sessions. They execute only the statement that was prepared last, so its cache
+//! must be off.
 
 use std::{
     io::{self, Read, Write},
@@ -29,7 +30,8 @@ const COM_STMT_PREPARE: u8 = 0x16;
 /// What a server's packet begins with when the client is in.
 const OK: u8 = 0x00;
 
-/// Connects through such a proxy, which ends with its client. `route` says whether a statement goes to the second session.
+/// Connects through such a proxy, which ends with its client. `route` says whether a statement goes to the second
+/// session.
 fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> DbConnection {
     let [first, second] =
         servers.map(|server| url::Url::parse(server.tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0]);

@@ -34,7 +34,8 @@ fn one_response_serves_several_hand_offs_and_eight_at_most() {
     assert!(round_trips[0] == 1 && round_trips.iter().all(|&count| count <= 1), "{round_trips:?}");
     let longest = round_trips.split(|&count| count == 1).map(<[_]>::len).max().expect("a part");
     assert!(longest <= 7, "{round_trips:?}");
-    // On a busy machine, a section that asks something takes longer than the 5 ms within which it can be handed on ahead of its proof.
+    // On a busy machine, a section that asks something takes longer than the 5 ms within which it can be handed on
+    // ahead of its proof.
     wait_until("eight hand-offs with one round trip", || {
         let round_trips = round_trips_of_hand_offs(&locks, &name, 24, 8);
         assert!(!round_trips.contains(&0), "{round_trips:?}");
@@ -100,8 +101,8 @@ fn a_panic_costs_the_sections_before_it_nothing() {
     });
 }
 
-/// Three sections, of which the second runs `work` and may be handed on ahead of its proof, and the third is a guard. Returns the second's
-/// outcome, for which it waits while the guard is held.
+/// Three sections, of which the second runs `work` and may be handed on ahead of its proof, and the third is a guard.
+/// Returns the second's outcome, for which it waits while the guard is held.
 fn before_a_guard(
     locks: &Locks,
     name: &LockName,
@@ -200,7 +201,8 @@ fn a_section_inside_another_one_waits_for_nobody_behind_it() {
     assert!(outcomes.iter().flatten().all(Result::is_ok), "{outcomes:?}");
 }
 
-/// The response of a session that is on another server is no proof, even if there is a session with the same id that holds the same lock.
+/// The response of a session that is on another server is no proof, even if there is a session with the same id that
+/// holds the same lock.
 #[test]
 fn another_server_proves_nothing() {
     let elsewhere = Server::start(Product::wanted()).expect("a second server");

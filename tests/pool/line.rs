@@ -54,8 +54,8 @@ pub fn wait_until_in_line(locks: &Locks, name: &LockName, threads: usize) {
     wait_until(&format!("{threads} threads to be in line"), || locks.waiting(name) == threads);
 }
 
-/// The first thread runs `first` only when all others are in line behind it, each of which runs `other` with its number. They have the time
-/// that a long line takes on a busy machine.
+/// The first thread runs `first` only when all others are in line behind it, each of which runs `other` with its
+/// number. They have the time that a long line takes on a busy machine.
 pub fn in_line<A: Send, B: Send>(
     locks: &Locks,
     name: &LockName,
@@ -96,8 +96,8 @@ fn queries(conn: &mut Conn) -> i64 {
     session_status(conn, "Questions")
 }
 
-/// How many statements come between one thread's and those of the thread that is `apart` hand-offs behind it, on the same session. The
-/// threads in between do nothing.
+/// How many statements come between one thread's and those of the thread that is `apart` hand-offs behind it, on the
+/// same session. The threads in between do nothing.
 pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, apart: usize) -> Vec<i64> {
     warm_up(locks, name);
     let look = |conn: &mut Conn| (id(conn), queries(conn));
@@ -158,8 +158,8 @@ pub struct Ahead {
     pub returned: AtomicBool,
 }
 
-/// Two quick sections, of which the second may be handed on ahead of its proof, and one behind them that runs `last`. Returns the second's
-/// outcome, and what `last` returned.
+/// Two quick sections, of which the second may be handed on ahead of its proof, and one behind them that runs `last`.
+/// Returns the second's outcome, and what `last` returned.
 pub fn behind_a_quick_section<M, T: Send>(
     locks: &NamedLockPool<M>,
     name: &LockName,

@@ -1,4 +1,5 @@
-//! `NamedLockPool` against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or `DATABASE_URL`.
+//! `NamedLockPool` against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or
+//! `DATABASE_URL`.
 
 mod events;
 mod group_confirmation;

@@ -12,7 +12,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the limit.
+/// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the
+/// limit.
 #[test]
 fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_nothing() {
     assert_round_trips(6, Pool::builder, Ok(()));

@@ -18,7 +18,8 @@ use testkit::{
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes respond within it.
+/// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes respond
+/// within it.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
 /// For tests that outlast the idle limit. A healthy node may be late by a third of it before it counts as lost.
@@ -74,8 +75,8 @@ pub fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(PATIENCE)
 }
 
-/// For a section that is to hold all nodes, or a certain one. A section does not wait for confirmations that it does not need, so a node may
-/// hold its lock for a moment longer.
+/// For a section that is to hold all nodes, or a certain one. A section does not wait for confirmations that it does
+/// not need, so a node may hold its lock for a moment longer.
 pub fn unheld_lock() -> NamedLock {
     lock(&fresh("unheld"))
 }
@@ -93,7 +94,8 @@ pub fn holders(servers: &[Server; 3], name: &str) -> [Option<u64>; 3] {
     servers.each_ref().map(|server| number(&mut connect_to(server), &holder).map(|id| id as u64))
 }
 
-/// The lock can be had on each server: at once, or in a moment if the end of the section did not wait for a confirmation that it did not need.
+/// The lock can be had on each server: at once, or in a moment if the end of the section did not wait for a
+/// confirmation that it did not need.
 #[track_caller]
 pub fn assert_free(servers: &[Server; 3], name: &str) {
     wait_until(&format!("{name} to be free everywhere"), || holders(servers, name) == [None; 3]);

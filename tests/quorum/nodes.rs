@@ -20,8 +20,8 @@ type Outcome<T = ()> = Result<T, QuorumError>;
 /// Nothing listens there.
 const REFUSING: &str = "root@127.0.0.1:1/test";
 
-/// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes less, also on a busy
-/// machine.
+/// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes
+/// less, also on a busy machine.
 const NOTICEABLE: Duration = Duration::from_secs(12);
 
 #[test]
@@ -281,7 +281,8 @@ fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_responds_to_
     wait_until_all_are_used(&quorum);
 }
 
-/// A firewall that forgets connections lets new ones through: without a bound, each section would leave one more thread behind.
+/// A firewall that forgets connections lets new ones through: without a bound, each section would leave one more thread
+/// behind.
 #[test]
 fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses() {
     let (b, c) = (Proxy::to(&servers()[1]), Proxy::to(&servers()[2]));

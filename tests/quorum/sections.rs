@@ -180,7 +180,8 @@ fn a_pool_without_a_free_connection_is_told_from_a_server_that_is_down() {
     let of = |within| nodes_of(&pools).answer_within(within).build().unwrap();
     let guard = of(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
     let (second, mut told) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
-    // There is a tenth of the response time limit to say so. On a busy machine, that may take longer, and a node is told as silent.
+    // There is a tenth of the response time limit to say so. On a busy machine, that may take longer, and a node is
+    // told as silent.
     wait_until("all nodes to be told as without a connection", || {
         let quorum = of(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
@@ -233,7 +234,8 @@ fn a_long_wait_costs_no_node() {
             assert_eq!(guard.nodes(), NAMES, "the session that waited was heard of when it got the lock");
             guard.release().unwrap();
         });
-        // Longer than two thirds of the idle limit, after which a silent member counts as lost, and than two looks at the node.
+        // Longer than two thirds of the idle limit, after which a silent member counts as lost, and than two looks at
+        // the node.
         thread::sleep(Duration::from_secs(13));
         assert_eq!(release_lock(&mut first, &name), Some(1));
         next.join().unwrap();
@@ -260,7 +262,8 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 fn a_closure_may_leave_its_connection_alone_for_almost_as_long_as_the_idle_limit() {
     let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
-    // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is queried again.
+    // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is
+    // queried again.
     guard.with_conn(|_| thread::sleep(limit * 7 / 10)).unwrap();
     // Past the limit.
     thread::sleep(limit * 4 / 10);

@@ -131,8 +131,9 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     assert_eq!(Some(second.await.unwrap().get() as i64), waiting);
 }
 
-/// For six seconds, sends up to `rate` requests a second for different busy locks, which give up after 300 ms, and as many for free locks, which
-/// must be served. Returns the largest numbers of slots in use and of waiting sessions, which do not depend on the speed of the machine.
+/// For six seconds, sends up to `rate` requests a second for different busy locks, which give up after 300 ms, and as
+/// many for free locks, which must be served. Returns the largest numbers of slots in use and of waiting sessions,
+/// which do not depend on the speed of the machine.
 async fn mixed_traffic<P: ConnectionPool<Db>>(
     pool: P,
     in_use: impl Fn(&P) -> usize,

@@ -36,7 +36,8 @@ impl Pair {
         Self { proxy: Proxy::to(&servers[0]), servers }
     }
 
-    /// Of an account that can't write on a read-only server. Database `test` has the crate's tables, and `plain` has none.
+    /// Of an account that can't write on a read-only server. Database `test` has the crate's tables, and `plain` has
+    /// none.
     fn url(&self, database: &str) -> String {
         self.proxy.url().replace("root", "app").replace("/test", &format!("/{database}"))
     }

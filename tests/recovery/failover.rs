@@ -15,7 +15,8 @@ use tokio::time::{self, timeout};
 
 use crate::fixture::*;
 
-/// Runs `call` on a connection that has stopped responding. Tokio's clock is paused, so the time is exact on any machine.
+/// Runs `call` on a connection that has stopped responding. Tokio's clock is paused, so the time is exact on any
+/// machine.
 async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConnection) -> Outcome) {
     for is_warm in [false, true] {
         let proxy = Proxy::to(server());

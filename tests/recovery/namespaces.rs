@@ -1,6 +1,7 @@
 //! The kernel settings of `docs/deployments.md` bound a call whose server has vanished.
 //!
-//! The test runs itself twice more, in two network namespaces: as the client, and as the server's host, which relays to the server's socket.
+//! The test runs itself twice more, in two network namespaces: as the client, and as the server's host, which relays to
+//! the server's socket.
 
 use std::{
     env, fs,

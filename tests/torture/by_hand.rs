@@ -1,4 +1,5 @@
-//! Locking by hand, right as long as nobody kills anything; and as it goes wrong in applications, for the checker to find.
+//! Locking by hand, right as long as nobody kills anything; and as it goes wrong in applications, for the checker to
+//! find.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -102,7 +103,8 @@ pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
     is_held
 }
 
-/// MySQL rounds the timeout, but keeps to the hint. MariaDB takes the hint for a comment, and reads what is in `/*M! */`.
+/// MySQL rounds the timeout, but keeps to the hint. MariaDB takes the hint for a comment, and reads what is in
+/// `/*M! */`.
 fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
     let millis = timeout.as_micros().div_ceil(1_000);
     let (seconds, longer) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });

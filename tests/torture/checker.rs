@@ -1,12 +1,12 @@
 //! Reads a history and says what was wrong.
 //!
-//! A session's statements run one after the other, and the server frees a session's locks after its last one. So whatever
-//! a section has written on the session that took its lock was written under the lock, even if the session was killed
-//! later and its caller told so: no two sections may overlap, whatever they were told. (A leader writes on another session:
-//! no two may overlap that were told they were alone.)
+//! A session's statements run one after the other, and the server frees a session's locks after its last one. So
+//! whatever a section has written on the session that took its lock was written under the lock, even if the session was
+//! killed later and its caller told so: no two sections may overlap, whatever they were told. (A leader writes on
+//! another session: no two may overlap that were told they were alone.)
 //!
-//! Any lock is so for its capacity: 1, or the number of permits. Each section has a weight: 1, the number of its permits, or, if
-//! it is exclusive, all. The sections that run at once may not weigh more than the capacity.
+//! Any lock is so for its capacity: 1, or the number of permits. Each section has a weight: 1, the number of its
+//! permits, or, if it is exclusive, all. The sections that run at once may not weigh more than the capacity.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,7 +21,8 @@ use crate::{
     violation::{Kind, Violation},
 };
 
-/// A waiter that the server, stopped for a while now and then and on a busy machine, has let wait for so much longer was not woken.
+/// A waiter that the server, stopped for a while now and then and on a busy machine, has let wait for so much longer
+/// was not woken.
 const BOUND: Duration = Duration::from_secs(60);
 
 /// The meaning of "for ever" here, since every holder is quick.
@@ -135,7 +136,8 @@ fn missing_updates(history: &History) -> Vec<Violation> {
     let mut written: HashMap<u64, usize> = HashMap::new();
     history.writes.iter().for_each(|write| *written.entry(write.section).or_default() += 1);
     let count = |section: u64| written.get(&section).copied().unwrap_or(0);
-    // An inner section is rolled back with the transaction of its outer one, which has the previous number and is judged by itself.
+    // An inner section is rolled back with the transaction of its outer one, which has the previous number and is
+    // judged by itself.
     let is_rolled_back = |report: &Report| report.within && count(report.section.0) + count(report.section.0 - 1) == 0;
     let missing = |report: &&Report| {
         report.outcome == Outcome::Ok && count(report.section.0) != report.updates && !is_rolled_back(report)
@@ -165,8 +167,8 @@ fn misled(report: &Report, history: &History) -> Option<Violation> {
     Some(Violation::new(kind, what).with(report))
 }
 
-/// A `KILL` interrupts one section at most. More of them come from a connection that is dead, is not said to be broken, and
-/// comes out of its pool again and again.
+/// A `KILL` interrupts one section at most. More of them come from a connection that is dead, is not said to be broken,
+/// and comes out of its pool again and again.
 fn dead_connections(history: &History) -> Option<Violation> {
     let is_interrupted = |report: &&Report| report.outcome == Outcome::Interrupted;
     let interrupted = history.reports.iter().filter(is_interrupted).count();

@@ -10,7 +10,8 @@ use crate::{
 /// So many of a session's sections are shown.
 const SHOWN: usize = 3;
 
-/// Sessions that nothing but `KILL QUERY` has interrupted, and that were killed from within, or were closed by their pool.
+/// Sessions that nothing but `KILL QUERY` has interrupted, and that were killed from within, or were closed by their
+/// pool.
 pub fn killed(history: &History) -> Vec<Violation> {
     let reports = reports(history);
     let of = |connection: u64, what: String| {

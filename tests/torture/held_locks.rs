@@ -26,8 +26,8 @@ pub struct HeldLocks {
     pub held: String,
 }
 
-/// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be queried. The section
-/// will notice.
+/// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be
+/// queried. The section will notice.
 pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
     judge(until_responded(|| sql_query(query()).get_result(conn)), kinds, performer)
 }

@@ -95,7 +95,8 @@ pub struct Event {
     pub weight: u32,
 }
 
-/// A row of `writes`: a trigger keeps it of every update of a counter, so that it is there if and only if the update is.
+/// A row of `writes`: a trigger keeps it of every update of a counter, so that it is there if and only if the update
+/// is.
 #[derive(Debug, Clone, diesel::Queryable)]
 pub struct Write {
     pub id: u64,
@@ -118,7 +119,8 @@ pub struct Counter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {
     pub connection: u64,
-    /// Its acquire was interrupted at the moment of the grant. Then nobody can tell whether an outer section holds the lock.
+    /// Its acquire was interrupted at the moment of the grant. Then nobody can tell whether an outer section holds the
+    /// lock.
     pub at_grant: bool,
     /// The last statements before.
     pub last: Vec<String>,

@@ -1,10 +1,11 @@
-//! Several processes run thousands of sections over a few locks, permits, and a lock that is shared or exclusive, many of
-//! them through a `NamedLockPool` or by guards, blocking ones and async ones, and lead in turn, while a fault injector kills their
-//! statements, their sessions and themselves, and futures are dropped. A checker reads the history and says whether a promise
-//! was broken.
+//! Several processes run thousands of sections over a few locks, permits, and a lock that is shared or exclusive, many
+//! of them through a `NamedLockPool` or by guards, blocking ones and async ones, and lead in turn, while a fault
+//! injector kills their statements, their sessions and themselves, and futures are dropped. A checker reads the history
+//! and says whether a promise was broken.
 //!
 //! `cargo test --test torture --all-features` takes a quarter of a minute, with `-- --long` some minutes. `--seed`
-//! repeats a run's faults: which, in which order and at which distance. (What each of them meets depends on the machine.)
+//! repeats a run's faults: which, in which order and at which distance. (What each of them meets depends on the
+//! machine.)
 //!
 //! The checker is tested, too: it has to find what is wrong with lockings that are wrong.
 
@@ -197,7 +198,8 @@ fn common(locking: Locking, seed: u64) -> Settings {
         hasty: false,
         leak: Duration::from_secs(30),
         recovery: Duration::from_secs(120),
-        // Three pools of three. The rest are the leader's and the observers', and those of a process that was just killed.
+        // Three pools of three. The rest are the leader's and the observers', and those of a process that was just
+        // killed.
         sessions: 3 * 3 + 8,
         limit: Duration::from_secs(10 * 60),
     }

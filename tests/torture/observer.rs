@@ -97,8 +97,8 @@ impl Observer {
         sent.text += &error.map_or_else(String::new, |error| format!("{FAILED}{error}"));
     }
 
-    /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was interrupted: deadpool drops it
-    /// then.
+    /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was
+    /// interrupted: deadpool drops it then.
     fn is_tested(&self) -> bool {
         let is_responded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
         self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !is_responded(sent))
@@ -112,9 +112,11 @@ impl Observer {
         })
     }
 
-    /// Whether an acquire had no clear response, and the lock is held: nobody can tell whether an outer section acquired it.
+    /// Whether an acquire had no clear response, and the lock is held: nobody can tell whether an outer section
+    /// acquired it.
     ///
-    /// If the first statement for a permit had a clear response, it is known what was held before, so the later ones leave no doubt.
+    /// If the first statement for a permit had a clear response, it is known what was held before, so the later ones
+    /// leave no doubt.
     ///
     /// The statements show that the query got a response: one that was not is asked again, up to the bound.
     fn was_in_doubt(&self) -> bool {

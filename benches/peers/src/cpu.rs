@@ -34,8 +34,8 @@ struct Process {
     ticks: f64,
 }
 
-/// Of all processes that don't descend from this one. Those of children that were waited for are counted with their parent's. What
-/// the host took from a virtual machine is others', too.
+/// Of all processes that don't descend from this one. Those of children that were waited for are counted with their
+/// parent's. What the host took from a virtual machine is others', too.
 fn ticks_of_others() -> f64 {
     let mut processes: Vec<Process> = fs::read_dir("/proc")
         .expect("/proc, on Linux")

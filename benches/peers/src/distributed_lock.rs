@@ -9,8 +9,8 @@ use tokio::runtime;
 
 use crate::contenders::Contender;
 
-/// In its own best use: a lock that is made once, a pool that doesn't test at check-out (at check-in it always does), one
-/// thread, no TLS.
+/// In its own best use: a lock that is made once, a pool that doesn't test at check-out (at check-in it always does),
+/// one thread, no TLS.
 pub fn contender(socket: &str) -> Contender {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let options = MySqlConnectOptions::new().username("root").socket(socket).ssl_mode(MySqlSslMode::Disabled);

@@ -1,8 +1,9 @@
-//! Ways to have a section, ours and others', measured side by side. `benches/run` starts it and puts into the docs what it
-//! prints.
+//! Ways to have a section, ours and others', measured side by side. `benches/run` starts it and puts into the docs what
+//! it prints.
 //!
-//! `peers CASE` prints the figures as a line of JSON; `TEST_SERVER` names the server, as for the tests. `peers repeat CONTENDER
-//! COUNT` is the client that the case `instructions` runs under valgrind, `peers share URL` a client of the case `processes`.
+//! `peers CASE` prints the figures as a line of JSON; `TEST_SERVER` names the server, as for the tests.
+//! `peers repeat CONTENDER COUNT` is the client that the case `instructions` runs under valgrind, `peers share URL` a
+//! client of the case `processes`.
 
 use std::env;
 

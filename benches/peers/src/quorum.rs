@@ -1,5 +1,5 @@
-//! A section over a quorum of three servers, beside one over a single server, on a connection that is checked out for it: on the loopback, and
-//! on a network with a millisecond for a round trip.
+//! A section over a quorum of three servers, beside one over a single server, on a connection that is checked out for
+//! it: on the loopback, and on a network with a millisecond for a round trip.
 
 use diesel::{
     MysqlConnection,

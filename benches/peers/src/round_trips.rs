@@ -97,7 +97,8 @@ fn run_often(conn: &mut MysqlConnection) {
     assert!(matches!(outcome, Ok(JobOutcome::Ran(()))), "{outcome:?}");
 }
 
-/// The least of some times: the first prepares, and what is left of a timeout has a statement of its own on a busy machine.
+/// The least of some times: the first prepares, and what is left of a timeout has a statement of its own on a busy
+/// machine.
 fn counted(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
     let count = |_| {
         let first = statement_counts(conn);

@@ -1,5 +1,5 @@
-//! The exit statuses of this program. Those of `sysexits.h` if it has one, those of monitors for `doctor`, and those of shells for a
-//! command.
+//! The exit statuses of this program. Those of `sysexits.h` if it has one, those of monitors for `doctor`, and those of
+//! shells for a command.
 
 use rustix::process::WaitStatus;
 

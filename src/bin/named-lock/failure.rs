@@ -1,4 +1,5 @@
-//! Why the program ends without having done what was asked. It rewords those errors of the library that give advice for Rust code.
+//! Why the program ends without having done what was asked. It rewords those errors of the library that give advice for
+//! Rust code.
 
 use std::fmt::Display;
 

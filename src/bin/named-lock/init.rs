@@ -29,8 +29,9 @@ pub async fn init(options: &Init) -> Result<u8, Failure> {
     Ok(exit_status::OK)
 }
 
-/// Records nothing in Diesel's table of migrations, where unknown versions would break an application's `diesel migration redo --all`.
-/// An application that ships these migrations repeats them without effect, and records them itself.
+/// Records nothing in Diesel's table of migrations, where unknown versions would break an application's
+/// `diesel migration redo --all`. An application that ships these migrations repeats them without effect, and records
+/// them itself.
 async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
     // This is `migration::database_lock`, which exists only for blocking connections.

@@ -97,7 +97,8 @@ fn of_waiters(waiters: &[SessionInfo]) -> impl Iterator<Item = Row> {
     waiters.iter().map(|waiter| row("", "waits", waiter, None))
 }
 
-/// `held_for` is empty unless the server reports it. The age of the session's state is no substitute, because each ping resets it.
+/// `held_for` is empty unless the server reports it. The age of the session's state is no substitute, because each ping
+/// resets it.
 fn row(lock: &str, does: &str, session: &SessionInfo, held_for: Option<Duration>) -> Row {
     [
         lock.to_owned(),
@@ -113,8 +114,8 @@ fn row(lock: &str, does: &str, session: &SessionInfo, held_for: Option<Duration>
 fn activity(session: &SessionInfo) -> String {
     let text = match session.statement.as_deref().map(one_line) {
         None => "idle".to_owned(),
-        // The library's statements are long, and have placeholders where the names would be. It also renews them during one wait,
-        // so their age says nothing.
+        // The library's statements are long, and have placeholders where the names would be. It also renews them during
+        // one wait, so their age says nothing.
         Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
             return "GET_LOCK(…)".to_owned();
         }

@@ -1,4 +1,5 @@
-//! `named-lock`, for the shell and for operators: runs a command under a named lock, and shows, checks and breaks locks.
+//! `named-lock`, for the shell and for operators: runs a command under a named lock, and shows, checks and breaks
+//! locks.
 //!
 //! The guide `command_line` tells what it does for its users.
 
@@ -85,7 +86,8 @@ fn on_runtime(action: impl Future<Output = Result<u8, Failure>>) -> Result<u8, F
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::unavailable(format!("could not start the runtime: {error}")))?;
     let result = runtime.block_on(action);
-    // For messages that are being written. A name that is being looked up, or a terminal that is stopped, can't be waited for.
+    // For messages that are being written. A name that is being looked up, or a terminal that is stopped, can't be
+    // waited for.
     runtime.shutdown_timeout(Duration::from_millis(100));
     result
 }

@@ -16,8 +16,8 @@ use crate::{
 
 /// Named locks of a MySQL or MariaDB server, for the shell and for operators
 ///
-/// A named lock is the server's own (GET_LOCK): of all programs that acquire the same name on one server, from any host, one holds it at
-/// a time.
+/// A named lock is the server's own (GET_LOCK): of all programs that acquire the same name on one server, from any
+/// host, one holds it at a time.
 #[derive(Parser)]
 #[command(name = "named-lock", version, max_term_width = 100, after_help = exit_status::OF_TOOL)]
 pub struct NamedLockTool {
@@ -62,8 +62,9 @@ pub enum Action {
 
 /// Lists the named locks that are held or waited for, with holders and waiters: the most contended first
 ///
-/// The permits of one name are together, and so is a lock that is shared or held exclusively. The session that is "first" is the next to
-/// get what it waits for, and the others wait behind it. "+2" is for two more permits of the same session.
+/// The permits of one name are together, and so is a lock that is shared or held exclusively. The session that is
+/// "first" is the next to get what it waits for, and the others wait behind it. "+2" is for two more permits of the
+/// same session.
 #[derive(Args)]
 pub struct List {
     /// Print JSON
@@ -74,7 +75,8 @@ pub struct List {
     pub server: Server,
 }
 
-/// Checks whether named locks are safe on this server: whether it is a replica, a node of a cluster, behind a proxy, and so on
+/// Checks whether named locks are safe on this server: whether it is a replica, a node of a cluster, behind a proxy,
+/// and so on
 ///
 /// It changes nothing on the server. Use it as the check of a monitor, or as a step of a deployment.
 #[derive(Args)]
@@ -90,11 +92,12 @@ pub struct Doctor {
 
 /// Kills the session that holds a lock. Dangerous: its program keeps running, and may overlap with the next holder
 ///
-/// The holder's program is not notified. Its open transaction is rolled back, its other named locks are freed, and the next waiter gets
-/// the lock at once, although the program of the old holder may continue. Stop that program first, if you can.
+/// The holder's program is not notified. Its open transaction is rolled back, its other named locks are freed, and the
+/// next waiter gets the lock at once, although the program of the old holder may continue. Stop that program first, if
+/// you can.
 ///
-/// Each permit has a name of its own. To kill the holder of one permit, or one that shares a lock, or holds it exclusively, give the name
-/// that `list` prints for it.
+/// Each permit has a name of its own. To kill the holder of one permit, or one that shares a lock, or holds it
+/// exclusively, give the name that `list` prints for it.
 #[derive(Args)]
 #[command(after_help = exit_status::OF_BREAK)]
 pub struct Break {
@@ -112,7 +115,8 @@ pub struct Break {
 
 /// Prints which session holds a lock at this moment
 ///
-/// Each permit has a name of its own, and so has each place in a lock that is shared: give the name that `list` prints for it.
+/// Each permit has a name of its own, and so has each place in a lock that is shared: give the name that `list` prints
+/// for it.
 #[derive(Args)]
 #[command(after_help = exit_status::OF_HOLDER)]
 pub struct Holder {
@@ -126,8 +130,8 @@ pub struct Holder {
 
 /// Prints which session holds a lock on each node of a quorum, and whether a majority is held
 ///
-/// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. One section has different connection ids on
-/// different nodes.
+/// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. One section has different
+/// connection ids on different nodes.
 #[derive(Args)]
 #[command(after_help = exit_status::OF_QUORUM)]
 pub struct Quorum {
@@ -168,7 +172,8 @@ pub struct Jobs {
     #[arg(long)]
     pub json: bool,
 
-    /// For monitoring: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given up
+    /// For monitoring: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given
+    /// up
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 
@@ -178,11 +183,12 @@ pub struct Jobs {
 
 /// Prints or applies the SQL that creates and upgrades the tables of fencing tokens and of singleton jobs
 ///
-/// It covers both tables unless you name one, and is safe to repeat. Applications that run `diesel_named_lock::migration::MIGRATIONS`
-/// don't need it.
+/// It covers both tables unless you name one, and is safe to repeat. Applications that run
+/// `diesel_named_lock::migration::MIGRATIONS` don't need it.
 #[derive(Args)]
 pub struct Init {
-    /// Execute the SQL in the URL's database instead of printing it. Waits up to 5 minutes for an application that is migrating
+    /// Execute the SQL in the URL's database instead of printing it. Waits up to 5 minutes for an application that is
+    /// migrating
     #[arg(long)]
     pub apply: bool,
 

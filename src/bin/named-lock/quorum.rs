@@ -59,8 +59,8 @@ async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConne
     }
 }
 
-/// Two addresses may be of one server, which would count twice. It is the same if a lock that one has acquired is seen by the other. One that
-/// does not respond any more is not queried again: it has already reported who holds the lock.
+/// Two addresses may be of one server, which would count twice. It is the same if a lock that one has acquired is seen
+/// by the other. One that does not respond any more is not queried again: it has already reported who holds the lock.
 async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Result<(), Failure> {
     // No other run has these names.
     let run = RandomState::new().build_hasher().finish();

@@ -13,7 +13,8 @@ use crate::statement::backend::NamedLockBackend;
 
 /// A connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
 ///
-/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that accept any of them:
+/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that
+/// accept any of them:
 ///
 /// ```
 /// use std::time::Duration;
@@ -25,8 +26,8 @@ use crate::statement::backend::NamedLockBackend;
 /// }
 /// ```
 ///
-/// It implies the backend `Mysql`, so such a function can send its own queries. For `AsyncMariadbConnection`, write `NamedLockConnection<Mariadb>`,
-/// and for both, [`AnyConnection`].
+/// It implies the backend `Mysql`, so such a function can send its own queries. For `AsyncMariadbConnection`, write
+/// `NamedLockConnection<Mariadb>`, and for both, [`AnyConnection`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a connection of `diesel-async` that supports named locks",
     note = "pass a connection from `pool.get().await?`, not the pool itself",
@@ -69,7 +70,8 @@ pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-/// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response. In debug builds, Diesel's next one would panic.
+/// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response. In debug builds, Diesel's next one would
+/// panic.
 fn was_cancelled<C: AnyConnection>(conn: &mut C) -> bool {
     // Without an open transaction or an error, Diesel calls a connection broken only for this.
     let status = mem::take(status(conn));

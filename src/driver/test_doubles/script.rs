@@ -1,4 +1,5 @@
-//! A driver that plays responses in place of a server, and enumerates them all. It proves the protocol, not the servers.
+//! A driver that plays responses in place of a server, and enumerates them all. It proves the protocol, not the
+//! servers.
 
 use std::{any::Any, collections::HashMap, panic::resume_unwind, time::Duration};
 
@@ -90,7 +91,8 @@ pub(crate) enum Exchange {
 pub(crate) enum Plays {
     /// Any response, an error, the end of the connection, or a panic of a hook.
     Anything,
-    /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a row.
+    /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a
+    /// row.
     Interrupts { in_a_row: u32 },
 }
 
@@ -303,8 +305,8 @@ impl Driver<Play> for Script {
         if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
-    /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be rolled back puts the
-    /// manager in error.
+    /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be
+    /// rolled back puts the manager in error.
     async fn roll_back_innermost(play: &mut Play) -> QueryResult<()> {
         let succeeded = matches!(play.fate(|| 0), Fate::Normal);
         play.exchanges.push(Exchange::RollBack { succeeded });

@@ -19,8 +19,8 @@ use crate::{
 
 /// Sections on every Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
 ///
-/// The closure gets the same connection, and may use all of Diesel on it. [`NamedLock`] has the other options: several locks,
-/// re-entry, waiting for ever, a value that is kept even if the lock was lost.
+/// The closure gets the same connection, and may use all of Diesel on it. [`NamedLock`] has the other options: several
+/// locks, re-entry, waiting for ever, a value that is kept even if the lock was lost.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -43,12 +43,13 @@ use crate::{
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries once. `name` is a
-    /// `&str`, `String`, [`LockName`] or `&LockName`. [`NamedLock::run`] says what is promised and what is not.
+    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries
+    /// once. `name` is a `&str`, `String`, [`LockName`] or `&LockName`. [`NamedLock::run`] says what is promised and
+    /// what is not.
     ///
-    /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer it, end the closure with
-    /// `Ok::<_, MyError>(value)`. If `work` is a function on `&mut MysqlConnection` and this is a pooled connection, write
-    /// `|conn| work(conn)`.
+    /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer it, end the closure
+    /// with `Ok::<_, MyError>(value)`. If `work` is a function on `&mut MysqlConnection` and this is a pooled
+    /// connection, write `|conn| work(conn)`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -130,7 +131,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
+    /// `COMMIT`.
     ///
     /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
@@ -147,19 +149,19 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         NamedLock::new(name)?.timeout(timeout).run_transaction(self, work)
     }
 
-    /// Runs `compute` on this thread while another thread pings the session, and returns what `compute` returns. For use inside the
-    /// closure of a section.
+    /// Runs `compute` on this thread while another thread pings the session, and returns what `compute` returns. For
+    /// use inside the closure of a section.
     ///
-    /// Servers, firewalls and proxies cut sessions that are idle for long, and the lock dies with the session. So the connection is
-    /// lent to another thread. That thread pings it at once and then every `interval`, with one round trip each. An interval below a
-    /// millisecond counts as one millisecond.
+    /// Servers, firewalls and proxies cut sessions that are idle for long, and the lock dies with the session. So the
+    /// connection is lent to another thread. That thread pings it at once and then every `interval`, with one round
+    /// trip each. An interval below a millisecond counts as one millisecond.
     ///
     /// A ping that fails is repeated, up to 20 times, since `KILL QUERY` may have interrupted it. If all of them fail,
-    /// [`Watch::is_lost`] is true from then on, and the connection is marked broken, so that a pool closes it. When `compute` has
-    /// returned, the session is killed, and the section returns [`Lost`](NamedLockError::Lost).
+    /// [`Watch::is_lost`] is true from then on, and the connection is marked broken, so that a pool closes it. When
+    /// `compute` has returned, the session is killed, and the section returns [`Lost`](NamedLockError::Lost).
     ///
-    /// Choose an interval well below the shortest time that a session may be idle. A third of it leaves room for a late ping. The interval is not
-    /// checked: if it is too long, the server kills the session.
+    /// Choose an interval well below the shortest time that a session may be idle. A third of it leaves room for a late
+    /// ping. The interval is not checked: if it is too long, the server kills the session.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -179,15 +181,15 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// A ping has no time limit. In a network partition, it does not fail. Then this method returns (or resumes a panic of
-    /// `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can call
-    /// [`Watch::silent_for`].
+    /// A ping has no time limit. In a network partition, it does not fail. Then this method returns (or resumes a panic
+    /// of `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can
+    /// call [`Watch::silent_for`].
     ///
     /// # Panics
     ///
-    /// Panics if `compute` panics, after the pings have stopped. Panics if a hook of the application (Diesel's `Instrumentation`)
-    /// panics in a ping: [`Watch::is_lost`] is true from then on, and the panic is resumed when `compute` has returned. Panics if the
-    /// operating system can't start a thread.
+    /// Panics if `compute` panics, after the pings have stopped. Panics if a hook of the application (Diesel's
+    /// `Instrumentation`) panics in a ping: [`Watch::is_lost`] is true from then on, and the panic is resumed when
+    /// `compute` has returned. Panics if the operating system can't start a thread.
     fn keep_alive_while<T, F>(&mut self, interval: Duration, compute: F) -> T
     where
         Self: Send,
@@ -199,8 +201,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Checks on the server whether this session holds the named lock at this moment. One round trip.
     ///
-    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the
-    /// session may be killed right after the response.
+    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not
+    /// close it: the session may be killed right after the response.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -220,8 +222,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns [`NamedLockError::Database`] if the
-    /// server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
+    /// [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -24,13 +24,15 @@ use crate::{
 
 /// A guard that holds a named lock and owns the connection.
 ///
-/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and also
-/// sections over other locks ([`with_named_lock`](crate::NamedLockExt::with_named_lock)). It may move between threads.
+/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and
+/// also sections over other locks ([`with_named_lock`](crate::NamedLockExt::with_named_lock)). It may move between
+/// threads.
 ///
 /// # When it is dropped
 ///
-/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can receive then, are logged at
-/// `warn`, with the lock and the connection. Then the connection is dropped, too, so that it returns to its pool.
+/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can
+/// receive then, are logged at `warn`, with the lock and the connection. Then the connection is dropped, too, so that
+/// it returns to its pool.
 ///
 /// # What it does not promise
 ///
@@ -40,8 +42,8 @@ use crate::{
 ///   [`keep_alive`](Self::keep_alive). `release` reports the loss.
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
-/// * A panic of the application's own hook (Diesel's `Instrumentation`) during the release leaves `drop` as a panic. Before that, the
-///   lock is released or its session killed.
+/// * A panic of the application's own hook (Diesel's `Instrumentation`) during the release leaves `drop` as a panic.
+///   Before that, the lock is released or its session killed.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct NamedLockGuard<C: AnyConnection> {
     /// `None` once it is released.
@@ -49,10 +51,11 @@ pub struct NamedLockGuard<C: AnyConnection> {
 }
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection: plain, pooled by r2d2, or of a manager of your own.
+    /// Acquires the lock and returns a guard that owns the connection: plain, pooled by r2d2, or of a manager of your
+    /// own.
     ///
-    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run): the end of a closure
-    /// can't be missed. If connections of the pool are scarce, use
+    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run): the end
+    /// of a closure can't be missed. If connections of the pool are scarce, use
     /// [`NamedLockPool::acquire`](crate::pool::NamedLockPool::acquire).
     ///
     /// ```no_run
@@ -69,7 +72,8 @@ impl NamedLock {
     /// }
     /// ```
     ///
-    /// Pass the connection by value. The error gives it back and is therefore not `Sync`, so for `anyhow` convert the error first:
+    /// Pass the connection by value. The error gives it back and is therefore not `Sync`, so for `anyhow` convert the
+    /// error first:
     ///
     /// ```no_run
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
@@ -110,10 +114,10 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///
     /// Returns [`GuardError`], which has the connection and:
     ///
-    /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not held to
-    ///   the end. The session was killed, or holds nothing.
-    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back. The lock
-    ///   was held to the end.
+    /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not
+    ///   held to the end. The session was killed, or holds nothing.
+    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back.
+    ///   The lock was held to the end.
     pub fn release(mut self) -> Result<C, GuardError<C>> {
         let (Owned(conn), section) = self.held_lock.take().expect(NOT_RELEASED).finish(());
         match section.error {
@@ -124,8 +128,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and a failed statement
-    /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement).
+    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and a failed
+    /// statement [clears the statement cache](crate::docs::transactions#after-a-failed-statement).
     ///
     /// # Errors
     ///
@@ -149,11 +153,11 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         self.held_lock_mut().still_holds()
     }
 
-    /// Moves the connection to a new thread, which pings it at once and then every `interval`. That keeps the session from being idle for
-    /// too long, and notices the loss of the lock.
+    /// Moves the connection to a new thread, which pings it at once and then every `interval`. That keeps the session
+    /// from being idle for too long, and notices the loss of the lock.
     ///
-    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a millisecond counts as
-    /// one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
+    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a
+    /// millisecond counts as one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -175,8 +179,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not respond to the query for it.
+    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
+    /// `wait_timeout`, or if the server does not respond to the query for it.
     ///
     /// # Panics
     ///

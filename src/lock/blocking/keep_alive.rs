@@ -30,12 +30,13 @@ use crate::{
 /// Returned by [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). The connection can't be used until
 /// [`into_guard`](Self::into_guard) returns the guard.
 ///
-/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent again.
+/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent
+/// again.
 ///
 /// # When the lock is lost
 ///
-/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](NamedLockError::Lost), even if the
-/// session turns out to live. The loss is noticed
+/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](NamedLockError::Lost), even
+/// if the session turns out to live. The loss is noticed
 ///
 /// * within one interval, if the session was killed, the server has ended, or the connection was closed;
 /// * after the session's `wait_timeout`, in a network partition: from then on, the server may have given the lock to
@@ -43,13 +44,13 @@ use crate::{
 ///
 /// # When it is dropped
 ///
-/// The pings stop and the guard is dropped, which releases the lock. In a network partition, this waits only until the lock
-/// counts as lost. The thread drops the guard when the network recovers.
+/// The pings stop and the guard is dropped, which releases the lock. In a network partition, this waits only until the
+/// lock counts as lost. The thread drops the guard when the network recovers.
 ///
 /// # What it does not promise
 ///
-/// Time is measured by [`Instant`](std::time::Instant). So on Linux, a process that was stopped finds out at once that it was silent for too long. After a
-/// whole machine was suspended, only the first ping finds that out.
+/// Time is measured by [`Instant`](std::time::Instant). So on Linux, a process that was stopped finds out at once that
+/// it was silent for too long. After a whole machine was suspended, only the first ping finds that out.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
@@ -98,8 +99,8 @@ where
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's `wait_timeout`. Once
-    /// `true`, it stays `true`.
+    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's
+    /// `wait_timeout`. Once `true`, it stays `true`.
     ///
     /// Does no I/O, so `false` may be one interval old.
     #[must_use]
@@ -128,12 +129,13 @@ impl<G> WatchedGuard<G> {
         self.watch.time_until_expiry()
     }
 
-    /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is already lost.
-    /// A second callback replaces one that was not called yet.
+    /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is
+    /// already lost. A second callback replaces one that was not called yet.
     ///
-    /// It is not called while a ping has no response, as in a network partition. Use [`lost`](Self::lost) there. A panic of the
-    /// callback is logged at `warn`. The callback may drop this value, but [`into_guard`](Self::into_guard) would wait for ever in it.
-    /// Don't drop this value while you hold a mutex that the callback locks.
+    /// It is not called while a ping has no response, as in a network partition. Use [`lost`](Self::lost) there. A
+    /// panic of the callback is logged at `warn`. The callback may drop this value, but
+    /// [`into_guard`](Self::into_guard) would wait for ever in it. Don't drop this value while you hold a mutex that
+    /// the callback locks.
     pub fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {
         self.watch.on_loss(Box::new(callback));
     }
@@ -152,12 +154,13 @@ impl<G> WatchedGuard<G> {
 
     /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
     ///
-    /// Waits for the response to a ping that is under way. In a network partition, that lasts until the network recovers, or the
-    /// operating system closes the connection.
+    /// Waits for the response to a ping that is under way. In a network partition, that lasts until the network
+    /// recovers, or the operating system closes the connection.
     ///
     /// # Panics
     ///
-    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping. The guard was dropped at that moment.
+    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping. The guard was dropped at
+    /// that moment.
     #[must_use = "the lock is released when the guard is dropped"]
     pub fn into_guard(mut self) -> G
     where
@@ -170,8 +173,8 @@ impl<G> WatchedGuard<G> {
         })
     }
 
-    /// Stops the pings, and has the thread `end` the guard. Returns `None` if the lock counts as lost before that is done, or if a hook of the
-    /// application panicked in it.
+    /// Stops the pings, and has the thread `end` the guard. Returns `None` if the lock counts as lost before that is
+    /// done, or if a hook of the application panicked in it.
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
         let ended = self.stop(end);
         loop {
@@ -197,7 +200,8 @@ impl<G> Drop for WatchedGuard<G> {
             return;
         }
         if self.thread.as_ref().is_some_and(|pings| pings.thread().id() == thread::current().id()) {
-            // The callback on the loss drops it, on the thread that would be awaited here. That thread drops the guard next.
+            // The callback on the loss drops it, on the thread that would be awaited here. That thread drops the guard
+            // next.
             self.stop(|_guard| ());
             return;
         }
@@ -240,8 +244,8 @@ where
             watch.ping_while(interval, &computing, || ready(ping::<Blocking, C>(conn)).map(|()| true));
             if watch.is_lost() {
                 status::mark_broken(conn);
-                // If the ping was only interrupted, the release could succeed, although the loss was reported. And after `compute`, a
-                // `KILL` is less likely to fail.
+                // If the ping was only interrupted, the release could succeed, although the loss was reported. And
+                // after `compute`, a `KILL` is less likely to fail.
                 let _ = computing.recv();
                 ready(kill_own::<Blocking, C>(conn));
             }

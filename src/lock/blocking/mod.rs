@@ -17,9 +17,10 @@ use crate::{
 impl NamedLock {
     /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
     ///
-    /// Before this method returns, the server has confirmed the release, whether `work` returned `Ok` or `Err`, panicked, or left a
-    /// transaction open (which is rolled back first). If the server can't confirm the release, the session is killed and the connection
-    /// marked broken, so that a pool closes it. That frees the lock within milliseconds, but perhaps after this method has returned.
+    /// Before this method returns, the server has confirmed the release, whether `work` returned `Ok` or `Err`,
+    /// panicked, or left a transaction open (which is rolled back first). If the server can't confirm the release, the
+    /// session is killed and the connection marked broken, so that a pool closes it. That frees the lock within
+    /// milliseconds, but perhaps after this method has returned.
     ///
     /// If a statement has failed, Diesel's statement cache is
     /// [cleared](crate::docs::transactions#after-a-failed-statement), because that statement could hang when it is
@@ -27,20 +28,21 @@ impl NamedLock {
     ///
     /// # What it does not promise
     ///
-    /// * The lock dies with the session. A closure that does not touch the connection for long learns only at the end, by
-    ///   [`NamedLockError::Lost`], that another session may have held the lock. Compute in
+    /// * The lock dies with the session. A closure that does not touch the connection for long learns only at the end,
+    ///   by [`NamedLockError::Lost`], that another session may have held the lock. Compute in
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     /// * It excludes only programs that acquire the same lock on the same server.
-    /// * A transaction begun by raw SQL (`batch_execute("BEGIN")`, `SET autocommit = 0`) is invisible to Diesel, and so to this
-    ///   crate. Commit it before the section ends.
-    /// * If the closure releases the lock by hand and acquires it again, the lock was not held in between. Nothing reports that.
-    /// * The server keeps the timeout, and the release has none. In a network partition, this method returns when the network
-    ///   recovers, or when the operating system closes the connection.
+    /// * A transaction begun by raw SQL (`batch_execute("BEGIN")`, `SET autocommit = 0`) is invisible to Diesel, and so
+    ///   to this crate. Commit it before the section ends.
+    /// * If the closure releases the lock by hand and acquires it again, the lock was not held in between. Nothing
+    ///   reports that.
+    /// * The server keeps the timeout, and the release has none. In a network partition, this method returns when the
+    ///   network recovers, or when the operating system closes the connection.
     /// * A host that vanishes without closing its connection keeps the lock until the server closes the session: after
     ///   `wait_timeout`, by default 8 hours. [`idle_limit`](Self::idle_limit) shortens it.
     /// * `process::exit` in the closure runs no clean-up. The lock is free when the process has ended.
-    /// * If the closure swaps the connection and forgets it (`mem::forget`), the forgotten connection keeps the lock, provided that the
-    ///   new connection is dead or talks to another server.
+    /// * If the closure swaps the connection and forgets it (`mem::forget`), the forgotten connection keeps the lock,
+    ///   provided that the new connection is dead or talks to another server.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -56,8 +58,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`. Otherwise returns
-    /// any [`NamedLockError`], converted by `E::from`. Its documentation says for which variants the closure has run.
+    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`.
+    /// Otherwise returns any [`NamedLockError`], converted by `E::from`. Its documentation says for which variants the
+    /// closure has run.
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
         C: AnyConnection,
@@ -67,10 +70,12 @@ impl NamedLock {
         section::enter(conn, self)?.run_fallible(work).into_result()
     }
 
-    /// Like [`run`](Self::run), for a connection inside a value of your own, such as an enum with `#[derive(MultiConnection)]`.
+    /// Like [`run`](Self::run), for a connection inside a value of your own, such as an enum with
+    /// `#[derive(MultiConnection)]`.
     ///
-    /// The lock is held by the connection that `to_connection` finds in `outer`. `work` gets `outer`, so it can call your existing
-    /// functions. The guide shows [a pooled enum with SQLite and MySQL](crate::docs::pools#a-connection-inside-an-enum-or-a-struct).
+    /// The lock is held by the connection that `to_connection` finds in `outer`. `work` gets `outer`, so it can call
+    /// your existing functions. The guide shows [a pooled enum with SQLite and
+    /// MySQL](crate::docs::pools#a-connection-inside-an-enum-or-a-struct).
     ///
     /// ```no_run
     /// # use diesel::prelude::*;
@@ -90,13 +95,13 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run). `to_connection` is called several times. If it returns another connection after `work`,
-    /// the error is [`ConnectionSwapped`](NamedLockError::ConnectionSwapped).
+    /// Returns the errors of [`run`](Self::run). `to_connection` is called several times. If it returns another
+    /// connection after `work`, the error is [`ConnectionSwapped`](NamedLockError::ConnectionSwapped).
     ///
     /// # Panics
     ///
-    /// A panic of `to_connection` is passed on. If it panics because `work` has moved the connection out of `outer`, that connection holds
-    /// the lock until it is closed.
+    /// A panic of `to_connection` is passed on. If it panics because `work` has moved the connection out of `outer`,
+    /// that connection holds the lock until it is closed.
     pub fn run_within<O, C, T, E, G, F>(&self, outer: &mut O, to_connection: G, work: F) -> Result<T, E>
     where
         O: ?Sized,
@@ -108,8 +113,8 @@ impl NamedLock {
         section::enter(Within { outer, to_connection }, self)?.run_fallible(work).into_result()
     }
 
-    /// Runs `work` if the lock is free. Does not wait, whatever the [`timeout`](Self::timeout): returns `Ok(None)` if another session holds
-    /// the lock.
+    /// Runs `work` if the lock is free. Does not wait, whatever the [`timeout`](Self::timeout): returns `Ok(None)` if
+    /// another session holds the lock.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -173,12 +178,14 @@ impl NamedLock {
 
     /// Makes [`run_transaction`](Self::run_transaction), also that of a pool, take four round trips instead of eight.
     ///
-    /// Diesel's `BEGIN` and `COMMIT` take three round trips each, while the lock is held. With this option they are cached prepared
-    /// statements. MySQL can't prepare `BEGIN`, so `COMMIT AND CHAIN NO RELEASE` begins the transaction. Savepoints, isolation levels, errors
-    /// and Diesel's transaction events stay the same; `completion_type` does not apply to the commit.
+    /// Diesel's `BEGIN` and `COMMIT` take three round trips each, while the lock is held. With this option they are
+    /// cached prepared statements. MySQL can't prepare `BEGIN`, so `COMMIT AND CHAIN NO RELEASE` begins the
+    /// transaction. Savepoints, isolation levels, errors and Diesel's transaction events stay the same;
+    /// `completion_type` does not apply to the commit.
     ///
-    /// It is off by default, because query logs and proxies see no `BEGIN`, and a wrapper's own transaction manager is only called for a
-    /// rollback. It has no effect on guards, in a test transaction, or on async connections, which take four round trips anyway.
+    /// It is off by default, because query logs and proxies see no `BEGIN`, and a wrapper's own transaction manager is
+    /// only called for a rollback. It has no effect on guards, in a test transaction, or on async connections, which
+    /// take four round trips anyway.
     ///
     /// ```no_run
     /// # use diesel::prelude::*;
@@ -202,7 +209,8 @@ impl NamedLock {
         transaction(conn, self.prepares_transaction, work)
     }
 
-    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like [`run`](Self::run).
+    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like
+    /// [`run`](Self::run).
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

@@ -35,7 +35,8 @@ use crate::{
     statement::holder::ServerIncarnation,
 };
 
-/// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that releases the locks, too.
+/// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that
+/// releases the locks, too.
 pub(crate) struct HeldLock<P: BlockingAccess> {
     guarded: Guarded<P>,
     waited: Duration,
@@ -102,7 +103,8 @@ impl<P: BlockingAccess> HeldLock<P> {
         self.finish(result).1
     }
 
-    /// Runs the transaction of a guard. After a failed statement it clears the cache at once, because the guard's owner may retry.
+    /// Runs the transaction of a guard. After a failed statement it clears the cache at once, because the guard's owner
+    /// may retry.
     pub(crate) fn transaction<T, E: From<Error>>(
         &mut self,
         work: impl FnOnce(&mut P::Target) -> Result<T, E>,
@@ -219,8 +221,8 @@ impl<P: BlockingAccess> HeldLock<P> {
 
     /// Releases the locks after a panic of the closure that was caught. Returns whether they were held until then.
     ///
-    /// Kills the session, as r2d2 closes a connection that it gets back in a panic: raw SQL of the closure may have left a
-    /// transaction in the session.
+    /// Kills the session, as r2d2 closes a connection that it gets back in a panic: raw SQL of the closure may have
+    /// left a transaction in the session.
     pub(crate) fn end_after_panic(self) -> (P, bool) {
         let (mut conn, hold) = self.disarm();
         let was_held = release_unwinding(conn.connection(), hold);
@@ -228,7 +230,8 @@ impl<P: BlockingAccess> HeldLock<P> {
         (conn, was_held)
     }
 
-    /// Called by hand, because a section in a destructor may end while another panic unwinds, which is not a panic of this section.
+    /// Called by hand, because a section in a destructor may end while another panic unwinds, which is not a panic of
+    /// this section.
     fn disarm(self) -> (P, Hold) {
         ScopeGuard::into_inner(self.guarded)
     }
@@ -250,8 +253,8 @@ pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, hold: Hold) -> bool {
     was_held(released.as_ref().err())
 }
 
-/// Cleans up during a panic. Nothing may panic here again, not even a hook of the application. Returns whether the locks were held until
-/// the release.
+/// Cleans up during a panic. Nothing may panic here again, not even a hook of the application. Returns whether the
+/// locks were held until the release.
 fn release_unwinding<C: AnyConnection>(conn: &mut C, mut hold: Hold) -> bool {
     let release = || {
         let released = ready(hold.release::<Blocking, C>(conn));

@@ -11,13 +11,14 @@ use crate::{
     section::queries::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not retry a `ROLLBACK` that `KILL QUERY` has interrupted, and
-/// treats the connection as broken.
+/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not retry a `ROLLBACK` that
+/// `KILL QUERY` has interrupted, and treats the connection as broken.
 ///
 /// # Errors
 ///
-/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns Diesel's error if `BEGIN` or
-/// `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit what `work` has written.
+/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns
+/// Diesel's error if `BEGIN` or `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit
+/// what `work` has written.
 pub(crate) fn transaction<C, T, E, F>(conn: &mut C, is_prepared: bool, work: F) -> Result<T, E>
 where
     C: AnyConnection,

@@ -23,16 +23,16 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own: plain, from bb8's `get_owned()` (feature `bb8`), or from deadpool
-/// (feature `deadpool`).
+/// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own: plain, from bb8's `get_owned()`
+/// (feature `bb8`), or from deadpool (feature `deadpool`).
 ///
 /// For a manager of your own, implement it: `impl OwnedConnection for MyConnection {}`.
 pub trait OwnedConnection<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + Send + Sized + 'static {
-    /// Closes the connection without waiting for anything, because the future that used it was dropped. Called from `Drop`, also outside a
-    /// runtime.
+    /// Closes the connection without waiting for anything, because the future that used it was dropped. Called from
+    /// `Drop`, also outside a runtime.
     ///
-    /// Defaults to dropping it, which is right if its pool then closes a connection that is marked broken. Otherwise, take the connection out
-    /// of the pool.
+    /// Defaults to dropping it, which is right if its pool then closes a connection that is marked broken. Otherwise,
+    /// take the connection out of the pool.
     fn close(self) {
         drop(self);
     }
@@ -77,7 +77,8 @@ where
 
 /// A connection that a section owns or borrows.
 pub(crate) trait AsyncAccess: Access<Target: AnyConnection> + Send + Sized {
-    /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has noticed.
+    /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has
+    /// noticed.
     fn discard(self, _lingers: bool) {}
 }
 
@@ -100,7 +101,8 @@ impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
     }
 }
 
-/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within a second.
+/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within
+/// a second.
 fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
     let close = |conn: &mut H| {
         status::mark_broken(conn.conn());
@@ -116,8 +118,8 @@ fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
     }
 }
 
-/// A connection in the middle of a section. If this value is dropped, the session is discarded: no response can be awaited, and an outstanding
-/// response would be taken for the response to the next statement.
+/// A connection in the middle of a section. If this value is dropped, the session is discarded: no response can be
+/// awaited, and an outstanding response would be taken for the response to the next statement.
 pub(crate) struct CloseOnDrop<P: AsyncAccess> {
     /// `None` once it is disarmed.
     conn: Option<Closable<P>>,
@@ -165,7 +167,8 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
             // The pool may have to replace it.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
             let closing = self.closing.as_ref().filter(|_| self.hold.may_be_waiting());
-            // Without a statement cache, only the pool closes the socket. A waiting session would not notice that behind an unread `KILL`.
+            // Without a statement cache, only the pool closes the socket. A waiting session would not notice that
+            // behind an unread `KILL`.
             let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::HeedsMark;
             mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::hang_up });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
@@ -174,15 +177,16 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
     }
 }
 
-/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An outstanding response would be
-/// taken for the next one.
+/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An
+/// outstanding response would be taken for the next one.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
-/// Also kills the session, since a pool may ignore the mark. An outer section loses its lock, as when any section is dropped.
+/// Also kills the session, since a pool may ignore the mark. An outer section loses its lock, as when any section is
+/// dropped.
 pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::hang_up))
 }

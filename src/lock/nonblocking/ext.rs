@@ -25,15 +25,17 @@ use crate::{
 /// With `impl Future`, a caller that is generic over its connection could not be spawned (rust-lang/rust#100013).
 type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 
-/// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
+/// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a
+/// manager of your own.
 ///
-/// The methods are those of the blocking [`NamedLockExt`](crate::NamedLockExt), with async closures. The closure gets the same
-/// connection. The futures are `Send` and may be dropped at any moment: see [Cancellation](crate::nonblocking#cancellation).
+/// The methods are those of the blocking [`NamedLockExt`](crate::NamedLockExt), with async closures. The closure gets
+/// the same connection. The futures are `Send` and may be dropped at any moment: see
+/// [Cancellation](crate::nonblocking#cancellation).
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries once. `name` is a
-    /// `&str`, `String`, [`LockName`] or `&LockName`.
+    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries
+    /// once. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
     ///
     /// ```no_run
     /// # use std::time::{Duration, Instant};
@@ -99,7 +101,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
+    /// `COMMIT`.
     ///
     /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
@@ -120,11 +123,13 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Box::pin(async move { lock?.run_transaction(self, work).await })
     }
 
-    /// Runs `compute` and pings the session in the same task, and returns what `compute` returns. For use inside the closure of a section.
+    /// Runs `compute` and pings the session in the same task, and returns what `compute` returns. For use inside the
+    /// closure of a section.
     ///
-    /// Pings the session at once and then every `interval`, with one round trip each. An interval below a millisecond counts as one
-    /// millisecond. `compute` must be async. What computes without awaiting belongs in `spawn_blocking`. If the session does not respond,
-    /// [`Watch::is_lost`] is true from then on, and the section returns [`Lost`](NamedLockError::Lost).
+    /// Pings the session at once and then every `interval`, with one round trip each. An interval below a millisecond
+    /// counts as one millisecond. `compute` must be async. What computes without awaiting belongs in `spawn_blocking`.
+    /// If the session does not respond, [`Watch::is_lost`] is true from then on, and the section returns
+    /// [`Lost`](NamedLockError::Lost).
     ///
     /// ```no_run
     /// # use std::time::{Duration, Instant};
@@ -147,8 +152,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits). [`Watch::silent_for`] says how
-    /// long there was no response.
+    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits).
+    /// [`Watch::silent_for`] says how long there was no response.
     ///
     /// # Panics
     ///
@@ -168,12 +173,13 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Checks on the server whether this session holds the named lock at this moment. One round trip.
     ///
-    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not close it: the session may be killed right after the response.
+    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not
+    /// close it: the session may be killed right after the response.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns [`NamedLockError::Database`] if the
-    /// server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
+    /// [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -27,14 +27,15 @@ use crate::{
 
 /// A guard that holds a named lock and owns the connection.
 ///
-/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and also
-/// sections over other locks ([`with_named_lock`](crate::nonblocking::NamedLockExt::with_named_lock)). It may move between tasks.
+/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and
+/// also sections over other locks ([`with_named_lock`](crate::nonblocking::NamedLockExt::with_named_lock)). It may move
+/// between tasks.
 ///
 /// # When it is dropped
 ///
-/// Its connection is closed, because a release can't be awaited in `drop`. So await [`release`](Self::release). When the server notices that
-/// the connection is closed, it rolls back and frees the lock: within milliseconds, or after the statement that runs. A pool opens another
-/// connection.
+/// Its connection is closed, because a release can't be awaited in `drop`. So await [`release`](Self::release). When
+/// the server notices that the connection is closed, it rolls back and frees the lock: within milliseconds, or after
+/// the statement that runs. A pool opens another connection.
 ///
 /// # What it does not promise
 ///
@@ -48,10 +49,11 @@ use crate::{
 pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) HeldLock<Owned<C>>);
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from deadpool.
+    /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from
+    /// deadpool.
     ///
-    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run): the end of a closure can't be
-    /// missed.
+    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run): the end
+    /// of a closure can't be missed.
     ///
     /// ```no_run
     /// use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
@@ -66,7 +68,8 @@ impl NamedLock {
     /// # }
     /// ```
     ///
-    /// If the future is dropped, the connection is closed. The server notices within a second, and no longer waits for the lock.
+    /// If the future is dropped, the connection is closed. The server notices within a second, and no longer waits for
+    /// the lock.
     ///
     /// # Errors
     ///
@@ -100,10 +103,10 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
     ///
     /// Returns [`GuardError`], which has the connection and:
     ///
-    /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not held to
-    ///   the end. The session was killed, or holds nothing.
-    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back. The lock
-    ///   was held to the end.
+    /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not
+    ///   held to the end. The session was killed, or holds nothing.
+    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back.
+    ///   The lock was held to the end.
     pub async fn release(self) -> Result<C, GuardError<C>> {
         let Finished { conn: Owned(conn), section, .. } = self.0.finish(()).await;
         match section.error {
@@ -145,16 +148,16 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
         self.0.still_holds()
     }
 
-    /// Moves the connection to a new task, which pings it at once and then every `interval`. That keeps the session from being idle for too
-    /// long, and notices the loss of the lock.
+    /// Moves the connection to a new task, which pings it at once and then every `interval`. That keeps the session
+    /// from being idle for too long, and notices the loss of the lock.
     ///
-    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a millisecond counts as
-    /// one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
+    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a
+    /// millisecond counts as one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not respond to the query for it.
+    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
+    /// `wait_timeout`, or if the server does not respond to the query for it.
     ///
     /// # Panics
     ///

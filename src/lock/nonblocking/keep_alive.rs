@@ -38,24 +38,27 @@ use crate::{
 
 /// A guard whose connection is pinged by a task, so that the lock is kept and its loss is noticed.
 ///
-/// Returned by [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive). The connection can't be used until
-/// [`into_guard`](Self::into_guard) returns the guard.
+/// Returned by [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive). The connection can't be
+/// used until [`into_guard`](Self::into_guard) returns the guard.
 ///
-/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent again.
+/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent
+/// again.
 ///
 /// # When the lock is lost
 ///
-/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](crate::NamedLockError::Lost), even if the
-/// session turns out to live. The loss is noticed
+/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as
+/// [`Lost`](crate::NamedLockError::Lost), even if the session turns out to live. The loss is noticed
 ///
 /// * within one interval, if the session was killed, the server has ended, or the connection was closed;
-/// * in a network partition, when a ping reaches its [time limit](crate::docs::nonblocking#time-limits), and at the latest when the server may
-///   give the lock to another session: after the [idle limit](crate::docs::guards#the-idle-limit), or else the session's `wait_timeout`.
+/// * in a network partition, when a ping reaches its [time limit](crate::docs::nonblocking#time-limits), and at the
+///   latest when the server may give the lock to another session: after the [idle
+///   limit](crate::docs::guards#the-idle-limit), or else the session's `wait_timeout`.
 ///
 /// # When it is dropped
 ///
-/// The pings stop, and after the ping that is under way, their task drops the guard, which closes its connection. On a `current_thread`
-/// runtime, that task runs only while the runtime does. Await [`into_guard`](Self::into_guard) and a release instead.
+/// The pings stop, and after the ping that is under way, their task drops the guard, which closes its connection. On a
+/// `current_thread` runtime, that task runs only while the runtime does. Await [`into_guard`](Self::into_guard) and a
+/// release instead.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
@@ -121,8 +124,8 @@ async fn is_heard<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's `wait_timeout`. Once
-    /// `true`, it stays `true`.
+    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's
+    /// `wait_timeout`. Once `true`, it stays `true`.
     ///
     /// Does no I/O, so `false` may be one interval old.
     #[must_use]
@@ -168,12 +171,13 @@ impl<G> WatchedGuard<G> {
 
     /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
     ///
-    /// Awaits the response to a ping that is under way, for its [time limit](crate::docs::nonblocking#time-limits) and one more second.
+    /// Awaits the response to a ping that is under way, for its [time limit](crate::docs::nonblocking#time-limits) and
+    /// one more second.
     ///
     /// # Panics
     ///
-    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping, or if the runtime of the pings has been shut down.
-    /// The guard was dropped at that moment.
+    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping, or if the runtime of the
+    /// pings has been shut down. The guard was dropped at that moment.
     pub async fn into_guard(self) -> G {
         drop(self.stops);
         match self.task.await {

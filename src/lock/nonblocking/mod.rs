@@ -62,7 +62,8 @@ impl NamedLock {
         lock::NamedLock::new(name).map(Self)
     }
 
-    /// Creates a lock for a `static`, with a name that is checked at compile time, like [`NamedLock::from_static`](crate::NamedLock::from_static).
+    /// Creates a lock for a `static`, with a name that is checked at compile time, like
+    /// [`NamedLock::from_static`](crate::NamedLock::from_static).
     ///
     /// # Panics
     ///
@@ -75,14 +76,16 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if there is no name, or if two names differ only in letter case.
+    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if there is no name, or if two names differ only
+    /// in letter case.
     pub fn all_of(
         names: impl IntoIterator<Item = impl TryInto<LockName, Error: Into<NamedLockError>>>,
     ) -> Result<Self, NamedLockError> {
         lock::NamedLock::all_of(names).map(Self)
     }
 
-    /// Sets how long to wait, like [`NamedLock::timeout`](crate::NamedLock::timeout). Defaults to [`Self::DEFAULT_TIMEOUT`].
+    /// Sets how long to wait, like [`NamedLock::timeout`](crate::NamedLock::timeout). Defaults to
+    /// [`Self::DEFAULT_TIMEOUT`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Timeout::After(timeout);
         self
@@ -95,13 +98,15 @@ impl NamedLock {
 
     /// Waits until the lock is free, like [`NamedLock::wait_forever`](crate::NamedLock::wait_forever).
     ///
-    /// To notice a dead connection, it queues again on the server every 30 seconds. A wait with a timeout keeps its place.
+    /// To notice a dead connection, it queues again on the server every 30 seconds. A wait with a timeout keeps its
+    /// place.
     pub const fn wait_forever(mut self) -> Self {
         self.0.timeout = Timeout::Never;
         self
     }
 
-    /// Allows the section inside another section over the same lock, like [`NamedLock::reentrant`](crate::NamedLock::reentrant).
+    /// Allows the section inside another section over the same lock, like
+    /// [`NamedLock::reentrant`](crate::NamedLock::reentrant).
     pub const fn reentrant(mut self) -> Self {
         self.0.reentrant = true;
         self
@@ -126,8 +131,8 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`. Its documentation says for which variants
-    /// `work` has run.
+    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`. Its documentation
+    /// says for which variants `work` has run.
     pub fn run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
@@ -195,7 +200,8 @@ impl NamedLock {
         }
     }
 
-    /// Runs `work` if the lock is free. Does not wait, whatever the timeout: returns `Ok(None)` if another session holds the lock.
+    /// Runs `work` if the lock is free. Does not wait, whatever the timeout: returns `Ok(None)` if another session
+    /// holds the lock.
     ///
     /// # Errors
     ///
@@ -251,7 +257,8 @@ impl NamedLock {
         self.run(conn, async move |conn: &mut C| transaction(conn, work).await)
     }
 
-    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like [`run`](Self::run).
+    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like
+    /// [`run`](Self::run).
     ///
     /// # Errors
     ///

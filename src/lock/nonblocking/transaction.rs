@@ -13,15 +13,17 @@ use crate::{
     section::queries::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that `KILL QUERY` has interrupted, and
-/// treats the connection as broken.
+/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that
+/// `KILL QUERY` has interrupted, and treats the connection as broken.
 ///
-/// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and a response may be outstanding.
+/// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and a
+/// response may be outstanding.
 ///
 /// # Errors
 ///
-/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns Diesel's error if `BEGIN` or
-/// `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit what `work` has written.
+/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns
+/// Diesel's error if `BEGIN` or `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit
+/// what `work` has written.
 pub(crate) async fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
 where
     C: AnyConnection,

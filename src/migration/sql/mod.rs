@@ -16,8 +16,8 @@ use crate::driver::{
 
 /// The name of the current database, if there is one.
 ///
-/// As bytes, which are UTF-8: a text, the server converts to the session's character set, and if that lacks a character,
-/// to `?`. With a limit, for `sql_select_limit` may be 0.
+/// As bytes, which are UTF-8: a text, the server converts to the session's character set, and if that lacks a
+/// character, to `?`. With a limit, for `sql_select_limit` may be 0.
 pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<String>, Failed> {
     let query = || sql::<Nullable<Binary>>("SELECT CAST(DATABASE() AS BINARY) LIMIT 1");
     let names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query()).await)?;

@@ -1,4 +1,5 @@
-//! What can't be run here: other products, old versions, proxies. The rest is tested on real servers (`tests/operator`).
+//! What can't be run here: other products, old versions, proxies. The rest is tested on real servers
+//! (`tests/operator`).
 
 use super::*;
 use crate::operator::sql::facts::Member;

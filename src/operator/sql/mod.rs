@@ -21,8 +21,8 @@ use crate::{
 
 /// Sends a query, and retries it if `KILL QUERY` may have interrupted it.
 ///
-/// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an interrupted subquery as empty, and
-/// return 0 without an error.
+/// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an
+/// interrupted subquery as empty, and return 0 without an error.
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,

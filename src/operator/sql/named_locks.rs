@@ -53,8 +53,8 @@ pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
 
 /// `info` is the expression for the text of a session's statement, and `join` adds the table that it needs.
 fn mysql_query(info: &str, join: &str) -> String {
-    // A statement waits only in its last step, so the order of the statements' starts is the order of the queue. If the starts are not recorded
-    // (consumer `events_statements_current`), there are only whole seconds.
+    // A statement waits only in its last step, so the order of the statements' starts is the order of the queue. If the
+    // starts are not recorded (consumer `events_statements_current`), there are only whole seconds.
     format!(
         "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms,
@@ -70,8 +70,8 @@ fn mysql_query(info: &str, join: &str) -> String {
     )
 }
 
-/// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement. The plugin has the holders
-/// only. The process list then has the waiters, but not the locks that they wait for.
+/// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement.
+/// The plugin has the holders only. The process list then has the waiters, but not the locks that they wait for.
 async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const PLACED: &str = "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms, p.ID AS connection_id,
@@ -82,7 +82,8 @@ async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, Opera
         WHERE l.OBJECT_TYPE = 'USER LEVEL LOCK'
         ORDER BY p.TIME_MS DESC";
 
-    // Without the privilege, the process list returns no error, but only this account's own sessions. This query returns an error.
+    // Without the privilege, the process list returns no error, but only this account's own sessions. This query
+    // returns an error.
     query_privileged::<D, C, Count>(
         conn,
         Privilege::Process,

@@ -18,14 +18,16 @@ use crate::{
 
 /// An r2d2 manager that leaves no named lock, and no transaction begun by raw SQL, in the connections of its pool.
 ///
-/// The sections of this crate leave nothing behind. But an application's own `GET_LOCK`, its `batch_execute("BEGIN")`, and a panic that it
-/// catches may. r2d2 checks only what Diesel knows. So the next checkout may get a connection with another caller's lock and transaction.
+/// The sections of this crate leave nothing behind. But an application's own `GET_LOCK`, its `batch_execute("BEGIN")`,
+/// and a panic that it catches may. r2d2 checks only what Diesel knows. So the next checkout may get a connection with
+/// another caller's lock and transaction.
 ///
-/// With this manager, each check-in releases all locks of the session and rolls back what is open. What was found is logged at `warn`, with
-/// the connection's id. If that fails, the pool closes the connection, which has the same effect.
+/// With this manager, each check-in releases all locks of the session and rolls back what is open. What was found is
+/// logged at `warn`, with the connection's id. If that fails, the pool closes the connection, which has the same
+/// effect.
 ///
-/// It wraps the manager of any Diesel connection to MySQL (5.7.20 or later) or MariaDB (10.5.2 or later). Older servers have no
-/// `RELEASE_ALL_LOCKS`, so that every connection would be closed.
+/// It wraps the manager of any Diesel connection to MySQL (5.7.20 or later) or MariaDB (10.5.2 or later). Older servers
+/// have no `RELEASE_ALL_LOCKS`, so that every connection would be closed.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -47,18 +49,19 @@ use crate::{
 ///
 /// # What it costs
 ///
-/// Each check-in costs one round trip on MariaDB, and two on MySQL, which has no variable that says whether a transaction is open. The thread
-/// that drops the connection waits for them. There is no round trip if the connection is closed anyway: because Diesel says that it is
-/// broken, or because its thread panics.
+/// Each check-in costs one round trip on MariaDB, and two on MySQL, which has no variable that says whether a
+/// transaction is open. The thread that drops the connection waits for them. There is no round trip if the connection
+/// is closed anyway: because Diesel says that it is broken, or because its thread panics.
 ///
 /// # What it does not promise
 ///
 /// * The server says how many locks it has released, not which ones. A lock that was acquired twice counts twice.
 /// * A connection that never returns (`mem::forget`, a thread that hangs) is not cleaned. Nor is one that a
 ///   [`NamedLockPool`](super::NamedLockPool) hands off with its lock, until it returns.
-/// * Everything else in a session stays: variables, also `autocommit = 0` (what it has begun is rolled back), temporary tables,
-///   `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK`, backup locks. The guide on pools says what ends them.
-/// * Diesel's test transactions (`TestCustomizer`) are kept open. What raw SQL begins inside a test transaction is not noticed.
+/// * Everything else in a session stays: variables, also `autocommit = 0` (what it has begun is rolled back), temporary
+///   tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK`, backup locks. The guide on pools says what ends them.
+/// * Diesel's test transactions (`TestCustomizer`) are kept open. What raw SQL begins inside a test transaction is not
+///   noticed.
 #[derive(Debug, Clone)]
 pub struct CleanSessions<M> {
     manager: M,

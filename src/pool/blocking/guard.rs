@@ -28,9 +28,10 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::NamedLockGuard), which says what happens when it is dropped,
-/// and what it does not promise. But when it is released, it hands off the lock to the next thread in the queue, as a section does, if the
-/// pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it.
+/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::NamedLockGuard), which says what
+/// happens when it is dropped, and what it does not promise. But when it is released, it hands off the lock to the next
+/// thread in the queue, as a section does, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow
+/// it.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct PooledGuard<M>
 where
@@ -52,8 +53,8 @@ where
 {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
-    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run). The lock's timeout covers the
-    /// queue, the checkout and the server.
+    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run). The
+    /// lock's timeout covers the queue, the checkout and the server.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
@@ -90,8 +91,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Rolls back what is open, and releases the lock, confirmed by the server. Or hands off the lock to the next thread in the queue, together
-    /// with the connection.
+    /// Rolls back what is open, and releases the lock, confirmed by the server. Or hands off the lock to the next
+    /// thread in the queue, together with the connection.
     ///
     /// # Errors
     ///
@@ -123,12 +124,13 @@ where
     }
 
     /// Moves the connection to a new thread, which pings it: see
-    /// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). From then on, the lock is not handed off, but released.
+    /// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). From then on, the lock is not handed off, but
+    /// released.
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not respond to the query for it.
+    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
+    /// `wait_timeout`, or if the server does not respond to the query for it.
     ///
     /// # Panics
     ///

@@ -69,7 +69,8 @@ where
         }
     }
 
-    /// Ends the section. `is_trusted` says whether the lock may be handed off before it is proven to be held, if the pool confirms in groups.
+    /// Ends the section. `is_trusted` says whether the lock may be handed off before it is proven to be held, if the
+    /// pool confirms in groups.
     pub(super) fn release_or_hand_off<T>(
         mut self,
         options: &NamedLockPoolBuilder<M>,
@@ -110,7 +111,8 @@ where
         self.hands_off && hand_offs.may_follow(self.count) && can_pass() && self.held_lock.has_no_transaction()
     }
 
-    /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof by the other.
+    /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof
+    /// by the other.
     fn join_group(&self, is_trusted: bool) -> Option<Member<Holder>> {
         let confirmations = self
             .confirmations
@@ -119,7 +121,8 @@ where
         self.turn.as_ref()?.is_only_one().then(|| confirmations.join())
     }
 
-    /// Whether the server says that the lock is held. The first response starts a group, and each later response proves the group so far.
+    /// Whether the server says that the lock is held. The first response starts a group, and each later response proves
+    /// the group so far.
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
         match &self.confirmations {
             None if is_grouped => {
@@ -158,7 +161,8 @@ where
         drop((turn, other_turns));
     }
 
-    /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the hand-off.
+    /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the
+    /// hand-off.
     fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
         let Self { held_lock, turn, count, confirmations, .. } = self;
         let (Owned(conn), section, hold) = held_lock.keep(value);
@@ -210,11 +214,13 @@ pub(super) struct Holder {
 
 pub(super) type PendingConfirmations = Group<Holder>;
 
-/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it queries the server itself.
+/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it
+/// queries the server itself.
 const MAX_UNCONFIRMED_TIME: Duration = Duration::from_millis(5);
 /// After this, it retries, if no connection was idle, or the response decided nothing.
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
-/// One response for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections are lost.
+/// One response for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections
+/// are lost.
 const MAX_UNCONFIRMED: u32 = 7;
 
 /// Whether a section that took this long can be handed off before its proof.
@@ -222,8 +228,8 @@ pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> 
     held < MAX_UNCONFIRMED_TIME && confirmations.unproven() < MAX_UNCONFIRMED
 }
 
-/// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind it, because any session
-/// can query the holder of a lock.
+/// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind
+/// it, because any session can query the holder of a lock.
 pub(super) fn wait_for_confirmation<M>(
     member: &Member<Holder>,
     name: &LockName,

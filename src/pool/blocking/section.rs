@@ -63,8 +63,8 @@ where
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
-    /// Waits until it is its turn and the lock is held. `may_be_unproven` says whether the lock may be handed to it before it is proven to be
-    /// held, if the pool confirms in groups.
+    /// Waits until it is its turn and the lock is held. `may_be_unproven` says whether the lock may be handed to it
+    /// before it is proven to be held, if the pool confirms in groups.
     pub(super) fn enter(mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
@@ -128,7 +128,8 @@ where
         conn.map_err(|source| self.waits.no_connection(&self.lock.names()[0], deadline, source))
     }
 
-    /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was restarted.
+    /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
+    /// restarted.
     fn begin<'t>(
         &mut self,
         turns: impl Iterator<Item = &'t Turn<M>> + Clone,

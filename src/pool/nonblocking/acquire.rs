@@ -1,7 +1,8 @@
 //! An acquire that outlives its caller.
 //!
-//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is dropped while another
-//! one is queued, a task continues the acquire in the caller's turn, and passes the lock on to the next caller.
+//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is
+//! dropped while another one is queued, a task continues the acquire in the caller's turn, and passes the lock on to
+//! the next caller.
 
 use std::{mem, pin::Pin, sync::Arc, time::Duration};
 
@@ -32,8 +33,8 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// How long a wait continues without a caller. One for several locks or permits never continues longer, since it could block a caller who
-/// needs only some of them.
+/// How long a wait continues without a caller. One for several locks or permits never continues longer, since it could
+/// block a caller who needs only some of them.
 const SHORT_LIMIT: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
@@ -78,8 +79,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
         }
     }
 
-    /// If closing would block a slot of the pool, the wait is also kept for a caller who has yet to come. That needs a runtime that
-    /// never idles, or the session could take the lock and keep it.
+    /// If closing would block a slot of the pool, the wait is also kept for a caller who has yet to come. That needs a
+    /// runtime that never idles, or the session could take the lock and keep it.
     fn wants_wait(&self, name: &LockName) -> bool {
         let never_idles = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(never_idles)

@@ -31,8 +31,9 @@ where
 {
     type Connection = bb8::PooledConnection<'static, M>;
 
-    /// Runs in a task of its own, which ends even if the future is dropped. Otherwise, with diesel-async 0.9, bb8 would keep a
-    /// connection whose test was dropped, and whose next response is the response to the test. (After its own `connection_timeout`, it does.)
+    /// Runs in a task of its own, which ends even if the future is dropped. Otherwise, with diesel-async 0.9, bb8 would
+    /// keep a connection whose test was dropped, and whose next response is the response to the test. (After its own
+    /// `connection_timeout`, it does.)
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         let pool = self.clone();
         Ok(tokio::spawn(async move { pool.get_owned().await }).await??)
@@ -62,7 +63,8 @@ where
         // A pool without timeouts may lack the runtime for them. Cancelling its test drops the connection, too.
         let mut limit = RESPONSE_LIMIT;
         loop {
-            // Without an idle connection to test, the pool may be full or the server slow, and the checkout must get through in the end.
+            // Without an idle connection to test, the pool may be full or the server slow, and the checkout must get
+            // through in the end.
             limit = if self.status().available > 0 { RESPONSE_LIMIT } else { 2 * limit };
             if let Ok(conn) = tokio::time::timeout(limit, self.get()).await {
                 return Ok(conn?);

@@ -29,9 +29,10 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::nonblocking::NamedLockGuard). But when it is released, it
-/// hands off the lock to the next task in the queue, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If it
-/// is dropped, the session is killed, and then it is the next task's turn.
+/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::nonblocking::NamedLockGuard). But when
+/// it is released, it hands off the lock to the next task in the queue, if the pool's
+/// [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If it is dropped, the session is killed, and then
+/// it is the next task's turn.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
 pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
     pooled: PooledLock<P, DB>,
@@ -42,8 +43,8 @@ pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
-    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run). The lock's timeout covers the
-    /// queue, the checkout and the server.
+    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run). The
+    /// lock's timeout covers the queue, the checkout and the server.
     ///
     /// # Errors
     ///
@@ -55,7 +56,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
-    /// Rolls back what is open, releases the lock or hands it off to the next task, and returns the connection to its pool.
+    /// Rolls back what is open, releases the lock or hands it off to the next task, and returns the connection to its
+    /// pool.
     ///
     /// # Errors
     ///
@@ -65,7 +67,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
         pooled.release_or_hand_off(&locks.0.hand_offs, lock.names(), ()).await.error.map_or(Ok(()), Err)
     }
 
-    /// Runs `work` inside a transaction, like [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction).
+    /// Runs `work` inside a transaction, like
+    /// [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction).
     ///
     /// If the future is dropped, the connection is marked broken.
     ///
@@ -102,8 +105,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's `wait_timeout`, or if the
-    /// server does not respond to the query for it.
+    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
+    /// `wait_timeout`, or if the server does not respond to the query for it.
     ///
     /// # Panics
     ///

@@ -24,14 +24,15 @@ use crate::{
 
 pub(super) type Turn<P, DB> = line::Turn<LockName, HandOff<P, DB>, Tasks>;
 
-/// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is dropped, the connection
-/// is closed.
+/// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is
+/// dropped, the connection is closed.
 pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) armed: CloseOnDrop<Owned<P::Connection>>,
     pub(super) count: HandOffCount,
 }
 
-/// A section that holds its lock. If it is dropped, its session is discarded before its turns end: in the order of these fields.
+/// A section that holds its lock. If it is dropped, its session is discarded before its turns end: in the order of
+/// these fields.
 pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) held_lock: HeldLock<Owned<P::Connection>>,
     pub(super) kill_on_drop: KillOnDrop<P, DB>,
@@ -44,8 +45,8 @@ pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
-    /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure has dropped may have
-    /// left the connection out of sync.
+    /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure
+    /// has dropped may have left the connection out of sync.
     pub(super) async fn release_or_hand_off<T>(
         mut self,
         hand_offs: &HandOffs,
@@ -126,11 +127,12 @@ async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
-/// If this value is dropped, the session is killed if it still holds its lock. Otherwise, the server would finish the running statement before
-/// it notices that the connection is closed.
+/// If this value is dropped, the session is killed if it still holds its lock. Otherwise, the server would finish the
+/// running statement before it notices that the connection is closed.
 ///
-/// The id comes from the server itself, which also confirms that this session holds the lock. So it can't be another session behind a proxy. It
-/// may be another one after a restart of the server, if that one has the same id and the same lock: its section is then `Lost`.
+/// The id comes from the server itself, which also confirms that this session holds the lock. So it can't be another
+/// session behind a proxy. It may be another one after a restart of the server, if that one has the same id and the
+/// same lock: its section is then `Lost`.
 pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     /// `None` once it is disarmed.
     shared: Option<Arc<Shared<P, DB>>>,

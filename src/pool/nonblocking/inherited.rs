@@ -22,7 +22,8 @@ impl InheritedWaits {
     pub(super) fn spawn(&self, runtime: &Handle, name: &LockName, wait: impl Future<Output = ()> + Send + 'static) {
         let wait: Arc<Wait> = Arc::new(Mutex::new(Some(Box::pin(wait))));
         let polled = wait.clone();
-        // This is locked first, because the task may end its turn at once, and the next wait must be inserted after this one.
+        // This is locked first, because the task may end its turn at once, and the next wait must be inserted after
+        // this one.
         let mut waits = lock(&self.0);
         let task = runtime
             .spawn(poll_fn(move |cx| lock(&polled).as_mut().map_or(Poll::Ready(()), |wait| wait.as_mut().poll(cx))));
@@ -30,7 +31,8 @@ impl InheritedWaits {
         waits.insert(name.clone(), (Arc::downgrade(&wait), task.abort_handle()));
     }
 
-    /// Drops the wait here and now. An aborted task would drop it only when its runtime runs, and the session could take the lock before that.
+    /// Drops the wait here and now. An aborted task would drop it only when its runtime runs, and the session could
+    /// take the lock before that.
     pub(super) fn end(&self, name: &LockName) {
         let Some((wait, task)) = lock(&self.0).remove(name) else { return };
         drop(wait.upgrade().and_then(|wait| lock(&wait).take()));

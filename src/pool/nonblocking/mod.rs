@@ -25,10 +25,11 @@ use crate::{
 
 /// Sections on connections of a pool of bb8 or deadpool, with a queue in which tasks wait without a connection each.
 ///
-/// The tasks of this process that want the same lock queue in the process, first come, first served. At most one of them waits on the server,
-/// and uses a connection. The others use none. When a section ends and another task is next, the server confirms that the lock is still
-/// held. Then that task gets the connection *with the lock still held*. The blocking [`NamedLockPool`](crate::pool::NamedLockPool) says more,
-/// also about the timeout, and about what is not promised.
+/// The tasks of this process that want the same lock queue in the process, first come, first served. At most one of
+/// them waits on the server, and uses a connection. The others use none. When a section ends and another task is next,
+/// the server confirms that the lock is still held. Then that task gets the connection *with the lock still held*. The
+/// blocking [`NamedLockPool`](crate::pool::NamedLockPool) says more, also about the timeout, and about what is not
+/// promised.
 ///
 /// Make one `NamedLockPool` for a process (and pool) and clone it: a clone shares the queue.
 ///
@@ -53,23 +54,25 @@ use crate::{
 ///
 /// # If a future is dropped
 ///
-/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its connection. If there is
-/// no next task, the connection is closed.
-/// The session of a running section is killed, by a second connection of the pool if its statement still runs.
-/// Then it is the next task's turn. See [Cancellation](crate::docs::nonblocking#cancellation).
+/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its
+/// connection. If there is no next task, the connection is closed. The session of a running section is killed, by a
+/// second connection of the pool if its statement still runs. Then it is the next task's turn. See
+/// [Cancellation](crate::docs::nonblocking#cancellation).
 ///
 /// # What it does not promise
 ///
-/// The limits of the blocking `NamedLockPool` apply. In addition, **a section inside another section over the same lock waits until its
-/// timeout**. A task may run several sections concurrently, so the queue can't know that one of them waits for itself. Use the connection that
-/// the closure gets: there, it is [`AlreadyHeld`](NamedLockError::AlreadyHeld). Tasks that deadlock wait until their
-/// timeouts, too. Acquire locks together, with [`NamedLock::all_of`].
+/// The limits of the blocking `NamedLockPool` apply. In addition, **a section inside another section over the same lock
+/// waits until its timeout**. A task may run several sections concurrently, so the queue can't know that one of them
+/// waits for itself. Use the connection that the closure gets: there, it is
+/// [`AlreadyHeld`](NamedLockError::AlreadyHeld). Tasks that deadlock wait until their timeouts, too. Acquire locks
+/// together, with [`NamedLock::all_of`].
 ///
-/// **A section that nobody polls keeps its lock.** When its turn has come, it may have been handed the lock, and then neither its timeout nor
-/// that of others ends it. This happens to a future that is pinned outside of a `select!` whose other branches take long. Spawn such a section as
-/// a task.
+/// **A section that nobody polls keeps its lock.** When its turn has come, it may have been handed the lock, and then
+/// neither its timeout nor that of others ends it. This happens to a future that is pinned outside of a `select!` whose
+/// other branches take long. Spawn such a section as a task.
 ///
-/// The backend `DB` is inferred. Where the type is written out for an `AsyncMariadbConnection`, it is `NamedLockPool<P, Mariadb>`.
+/// The backend `DB` is inferred. Where the type is written out for an `AsyncMariadbConnection`, it is
+/// `NamedLockPool<P, Mariadb>`.
 pub struct NamedLockPool<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql>(Arc<Shared<P, DB>>);
 
 struct Shared<P: ConnectionPool<DB>, DB: NamedLockBackend> {
@@ -98,8 +101,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         &self.0.pool
     }
 
-    /// Returns how many tasks of this process queue for the lock now, without a connection. The task whose turn it is, which holds the lock or
-    /// waits for it on the server, does not count.
+    /// Returns how many tasks of this process queue for the lock now, without a connection. The task whose turn it is,
+    /// which holds the lock or waits for it on the server, does not count.
     #[must_use]
     pub fn waiting(&self, name: &LockName) -> usize {
         self.0.queue.waiting(name)
@@ -111,7 +114,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         self.0.queue.total_waiting()
     }
 
-    /// Waits for the lock for at most `timeout`, then runs `work` on a connection of the pool whose session holds the lock.
+    /// Waits for the lock for at most `timeout`, then runs `work` on a connection of the pool whose session holds the
+    /// lock.
     ///
     /// # Errors
     ///
@@ -134,7 +138,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another task or session holds it.
+    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another task or session holds
+    /// it.
     ///
     /// It waits for a connection as the pool's own checkout does.
     ///
@@ -159,14 +164,15 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { if_free(section?.run(work).await) }
     }
 
-    /// Acquires the lock, begins a transaction, runs `work`, commits, and only then releases the lock or hands it off: see
-    /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction).
+    /// Acquires the lock, begins a transaction, runs `work`, commits, and only then releases the lock or hands it off:
+    /// see [`NamedLock::run_transaction`](crate::NamedLock::run_transaction).
     ///
     /// The transaction takes two round trips, `BEGIN` and `COMMIT`.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
+    /// `COMMIT`.
     ///
     /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
@@ -188,7 +194,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run_transaction(work).await }
     }
 
-    /// Runs `work` under `lock`, like [`NamedLock::run`], on a connection of the pool. While it queues, it uses no connection.
+    /// Runs `work` under `lock`, like [`NamedLock::run`], on a connection of the pool. While it queues, it uses no
+    /// connection.
     ///
     /// # Errors
     ///
@@ -206,7 +213,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free, as [`try_with_named_lock`](Self::try_with_named_lock) does, whatever the lock's timeout.
+    /// Runs `work` if the lock is free, as [`try_with_named_lock`](Self::try_with_named_lock) does, whatever the lock's
+    /// timeout.
     ///
     /// # Errors
     ///
@@ -292,8 +300,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
         Self { pool, hand_offs: HandOffs::new(), backend: PhantomData }
     }
 
-    /// Sets how many times a lock is handed off from task to task before it is released to other processes. With 0, every section acquires
-    /// and releases.
+    /// Sets how many times a lock is handed off from task to task before it is released to other processes. With 0,
+    /// every section acquires and releases.
     ///
     /// Defaults to 16.
     pub fn max_hand_offs(mut self, max: u32) -> Self {
@@ -301,8 +309,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
         self
     }
 
-    /// Sets how long tasks may keep passing the lock on before it is released, counted from the server's grant. A section that runs at the end of that time is not
-    /// interrupted. It is the last one before the release.
+    /// Sets how long tasks may keep passing the lock on before it is released, counted from the server's grant. A
+    /// section that runs at the end of that time is not interrupted. It is the last one before the release.
     ///
     /// Defaults to 50 ms.
     pub fn max_hand_off_time(mut self, time: Duration) -> Self {

@@ -49,8 +49,8 @@ impl Trace<'_> {
         }
     }
 
-    /// Of locks that were requested together, without a clear response, or in another session than those before: the first one. If that
-    /// is not held, none is.
+    /// Of locks that were requested together, without a clear response, or in another session than those before: the
+    /// first one. If that is not held, none is.
     fn first_of(&self, at: usize) -> &str {
         let Exchange::GetLocks(names, response) = &self.exchanges[at] else { return self.name };
         let is_unclear = matches!(response, None | Some((_, acquire::Response::Unclear)));
@@ -59,8 +59,8 @@ impl Trace<'_> {
         if is_unclear || is_another { &names[0] } else { self.name }
     }
 
-    /// After the last statement that may have got the lock, the server has said that the session does not hold it to which it
-    /// was granted, or else this one.
+    /// After the last statement that may have got the lock, the server has said that the session does not hold it to
+    /// which it was granted, or else this one.
     pub(super) fn is_known_to_be_free(&self) -> bool {
         use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore};
         let (mut free, mut holder, mut under_pseudo_id, mut granted_to) = (true, None, false, None);

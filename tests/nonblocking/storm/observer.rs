@@ -18,7 +18,8 @@ use diesel::{
 };
 use testkit::world::{connect, number, process_list, wait_until};
 
-/// A session that waits looks once a second whether its connection is closed. So a second may pass, and a moment more until it has ended.
+/// A session that waits looks once a second whether its connection is closed. So a second may pass, and a moment more
+/// until it has ended.
 const BOUND: Duration = Duration::from_secs(2);
 /// As many looks as there are in that time; on a busy machine, the server takes longer for either.
 const LOOKS: u32 = 250;

@@ -18,7 +18,8 @@ use super::*;
 
 static CLUSTER: Shared<Cluster> = Shared::new(Cluster::start);
 
-/// Only MariaDB has Galera. One of its releases is enough: to part a node from its cluster takes other words in another release.
+/// Only MariaDB has Galera. One of its releases is enough: to part a node from its cluster takes other words in another
+/// release.
 fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);

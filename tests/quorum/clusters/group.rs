@@ -31,7 +31,8 @@ fn sections_on_one_home_of_a_group_never_overlap_and_what_they_write_arrives() {
     on_multi_primary(|members| assert_never_overlap(members, ["a", "a", "a"], "DO 0"));
 }
 
-/// A member may apply what another one has committed a moment later. "Understanding Transaction Consistency Guarantees".
+/// A member may apply what another one has committed a moment later. "Understanding Transaction Consistency
+/// Guarantees".
 #[test]
 fn sections_on_several_homes_of_a_group_read_what_the_last_one_wrote_if_they_wait_for_it() {
     on_multi_primary(|members| {

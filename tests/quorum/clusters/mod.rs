@@ -25,7 +25,8 @@ use crate::fixture::*;
 type Conn = PooledConnection<Manager>;
 type Outcome<T = ()> = Result<T, QuorumError>;
 
-/// A cluster that its tests use one after the other. Each leaves it as it was; if a test fails, the next one gets another cluster.
+/// A cluster that its tests use one after the other. Each leaves it as it was; if a test fails, the next one gets
+/// another cluster.
 struct Shared<T> {
     cluster: Mutex<Option<T>>,
     start: fn() -> T,
@@ -86,8 +87,8 @@ fn assert_excludes_what_a_plain_lock_does_not(servers: &[Server; 3]) {
     assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), Some(()));
 }
 
-/// Sections of several processes, one for each of `homes`, each read a number and write the next one. `before` it, each says this to its
-/// session.
+/// Sections of several processes, one for each of `homes`, each read a number and write the next one. `before` it, each
+/// says this to its session.
 #[track_caller]
 fn assert_never_overlap(servers: &[Server; 3], homes: [&str; 3], before: &str) {
     const THREADS: u32 = 2;

@@ -114,7 +114,8 @@ impl Frozen {
         Self(all)
     }
 
-    /// The time of its acquire, how much of that is beyond its timeout, and the time of its release; as far as they are over.
+    /// The time of its acquire, how much of that is beyond its timeout, and the time of its release; as far as they are
+    /// over.
     fn times(&self, section: &Section) -> [Duration; 3] {
         let ended = section.ended.map(|(at, _)| at);
         let acquired = section.began.or(ended);

@@ -31,8 +31,8 @@ pub struct Scene {
     pub idle_limit: Duration,
 }
 
-/// In a storm. After this time, a session whose client is silent is ended by its server. A third of it is the time between two queries, and a
-/// lost node is acquired again after two or three of them.
+/// In a storm. After this time, a session whose client is silent is ended by its server. A third of it is the time
+/// between two queries, and a lost node is acquired again after two or three of them.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(2);
 
 impl Scene {

@@ -1,4 +1,5 @@
-//! The contenders: threads of this process, each with a quorum of its own, and other processes, each with a few threads.
+//! The contenders: threads of this process, each with a quorum of its own, and other processes, each with a few
+//! threads.
 
 use std::{
     os::unix::process::ExitStatusExt,

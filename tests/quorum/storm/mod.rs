@@ -1,7 +1,8 @@
-//! Storms: threads and processes that contend for a lock, while servers, sessions, statements and processes are killed and stopped. A
-//! checker reads the history: no two sections that were told `Ok` may overlap.
+//! Storms: threads and processes that contend for a lock, while servers, sessions, statements and processes are killed
+//! and stopped. A checker reads the history: no two sections that were told `Ok` may overlap.
 //!
-//! `QUORUM_STORM=20000 cargo test --all-features --test quorum storm -- --nocapture` runs until so many sections were `Ok`.
+//! `QUORUM_STORM=20000 cargo test --all-features --test quorum storm -- --nocapture` runs until so many sections were
+//! `Ok`.
 
 mod checker;
 mod checker_tests;
@@ -67,7 +68,8 @@ fn in_a_storm_no_two_sections_that_are_told_ok_overlap() {
     }
 }
 
-/// Until so many sections were `Ok`, one was `Lost`, and there was each fault; or until it is clear that there will be no such storm.
+/// Until so many sections were `Ok`, one was `Lost`, and there was each fault; or until it is clear that there will be
+/// no such storm.
 fn storm(ok: usize) -> Report {
     const PACE: Duration = Duration::from_millis(200);
 
@@ -120,7 +122,8 @@ fn storm(ok: usize) -> Report {
     Report { server, time, faults, was_a_storm, verdict: check(&watch.events, BOUNDS), free_after }
 }
 
-/// A section that is told `Lost`, beside one that is told `Ok`: what nobody would know without the confirmation at the end.
+/// A section that is told `Lost`, beside one that is told `Ok`: what nobody would know without the confirmation at the
+/// end.
 #[test]
 fn a_majority_at_the_grant_is_not_enough() {
     let (name, scratch) = (fresh("at_the_grant"), Scratch::new());

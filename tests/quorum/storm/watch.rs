@@ -4,8 +4,8 @@ use std::{collections::HashMap, path::Path, time::Duration};
 
 use super::history::{Event, Nanos, Outcome, Tail, Thread, now};
 
-/// A section that takes longer than this beyond its timeout has hung. In so long a time, some section is `Ok`, although two servers may be down
-/// for two minutes: on a busy machine, that is the time of a start.
+/// A section that takes longer than this beyond its timeout has hung. In so long a time, some section is `Ok`, although
+/// two servers may be down for two minutes: on a busy machine, that is the time of a start.
 const HANGS: Duration = Duration::from_secs(180);
 
 pub struct Watch {

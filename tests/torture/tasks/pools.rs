@@ -21,7 +21,8 @@ use crate::{
 pub type Bb8 = bb8::Pool<AsyncMysqlConnection>;
 pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
-/// Asks again after an error. No function: its closure would make the futures of callers with any connection not `Send`.
+/// Asks again after an error. No function: its closure would make the futures of callers with any connection not
+/// `Send`.
 macro_rules! until_responded {
     ($query:expr) => {{
         // `KILL` may interrupt so many attempts in a row.

@@ -1,5 +1,5 @@
-//! What a section costs when there is much of something: processor time of client and server, which hardly depends on what
-//! else the machine does.
+//! What a section costs when there is much of something: processor time of client and server, which hardly depends on
+//! what else the machine does.
 
 mod held;
 mod in_line;

@@ -178,7 +178,8 @@ impl Attempt<'_> {
 
     /// Excludes runs with `--shared`, which hold other locks on the server than the one that is `held`.
     async fn without_sharers(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
-        // Other runs need a section too: only within one does the library let the heartbeat wait as long as the idle limit allows.
+        // Other runs need a section too: only within one does the library let the heartbeat wait as long as the idle
+        // limit allows.
         let lock = self.options.lock_against_sharers().unwrap_or(NamedLock::new(&held)?.reentrant());
         self.timed(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }

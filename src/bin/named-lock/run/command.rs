@@ -13,7 +13,8 @@ use crate::{exit_status, failure::Failure, output::may_have_password};
 
 pub const SHELL: &str = "/bin/sh";
 
-/// Environment variables for the command. One without a value is removed, so that the command does not see that of an outer run.
+/// Environment variables for the command. One without a value is removed, so that the command does not see that of an
+/// outer run.
 pub type Variables = Vec<(&'static str, Option<String>)>;
 
 pub fn start(words: &[OsString], variables: &Variables) -> Result<Pid, Failure> {

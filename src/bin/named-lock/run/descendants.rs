@@ -1,7 +1,7 @@
 //! Finds and signals all descendants of this process.
 //!
-//! A process group would be simpler. But it would take the terminal from the command, or from the rest of a pipeline. It would also
-//! miss programs that start a group of their own, such as timeout(1).
+//! A process group would be simpler. But it would take the terminal from the command, or from the rest of a pipeline.
+//! It would also miss programs that start a group of their own, such as timeout(1).
 
 use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
 
@@ -46,7 +46,8 @@ impl Descendants {
 
     /// Notes the sessions in which the command works, before a signal makes orphans of their processes.
     ///
-    /// A signal to the process group may already have ended the `command`, so its orphans in known sessions are searched, too.
+    /// A signal to the process group may already have ended the `command`, so its orphans in known sessions are
+    /// searched, too.
     pub fn note_work(&mut self, command: Option<Pid>) {
         let (processes, own) = (processes(), getpid());
         let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
@@ -70,7 +71,8 @@ impl Descendants {
 
     /// Sends a signal to each descendant. The `known` ones get it even if the system lists no processes.
     pub fn signal(&mut self, known: &[Pid], signal: Signal) {
-        // They are stopped first. Otherwise a new child could miss the signal, or the cleanup that the signal starts could get it.
+        // They are stopped first. Otherwise a new child could miss the signal, or the cleanup that the signal starts
+        // could get it.
         let mut stopped = Vec::new();
         for _ in 0..MAX_SCANS {
             let mut found = self.find(known);

@@ -39,7 +39,8 @@ impl Ran {
 }
 
 impl Heartbeat<'_> {
-    /// Runs the command. Returns `None` if the lock is gone already, as it is if this process was suspended during the wait.
+    /// Runs the command. Returns `None` if the lock is gone already, as it is if this process was suspended during the
+    /// wait.
     pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<Ran> {
         let mut confirmed = self.confirm(conn, Instant::now()).await?;
         let (ended, (report_loss, loss)) = (Notify::new(), oneshot::channel());
@@ -67,7 +68,8 @@ impl Heartbeat<'_> {
         Some(Ran { status, is_lost })
     }
 
-    /// Returns when the query was sent, if the server confirms the lock early enough to leave time for stopping the command.
+    /// Returns when the query was sent, if the server confirms the lock early enough to leave time for stopping the
+    /// command.
     async fn confirm(&self, conn: &mut AsyncMysqlConnection, last: Instant) -> Option<Instant> {
         let sent = Instant::now();
         (timeout_at(last + self.idle_limit * 2 / 3, self.holds(conn)).await == Ok(true)).then_some(sent)

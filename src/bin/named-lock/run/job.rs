@@ -29,11 +29,13 @@ const YEAR: u64 = DAY * 36525 / 100;
 #[command(next_help_heading = "Job (needs `named-lock init --apply`)")]
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
-    /// Skip the command if it has already succeeded in this period, on any host. Periods have this length, and follow the server's clock, in UTC
+    /// Skip the command if it has already succeeded in this period, on any host. Periods have this length, and follow
+    /// the server's clock, in UTC
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 
-    /// Shift the periods: with --once-per 1d, 2h makes them begin at 02:00 UTC. Weeks begin on Thursday, or with 4d on Monday
+    /// Shift the periods: with --once-per 1d, 2h makes them begin at 02:00 UTC. Weeks begin on Thursday, or with 4d on
+    /// Monday
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
     offset: Option<Duration>,
 
@@ -45,16 +47,19 @@ pub struct JobOptions {
     #[arg(long, requires = "once_for", conflicts_with_all = ["once_per", "exclusive"])]
     pub lock_per_key: bool,
 
-    /// Use a lock that belongs to the URL's database, so that the same job in another database runs independently. It does not exclude runs
-    /// without this option: switch all hosts while the job is not running. `holder` and `break` need the lock's full name, which `list` shows
+    /// Use a lock that belongs to the URL's database, so that the same job in another database runs independently. It
+    /// does not exclude runs without this option: switch all hosts while the job is not running. `holder` and `break`
+    /// need the lock's full name, which `list` shows
     #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
     pub per_database: bool,
 
-    /// The exit status if the period or the key has already succeeded. With 0, there is no message either [default: --conflict-exit-code]
+    /// The exit status if the period or the key has already succeeded. With 0, there is no message either [default:
+    /// --conflict-exit-code]
     #[arg(long, value_name = "STATUS", requires = "job")]
     pub done_exit_code: Option<u8>,
 
-    /// After a failure, the job is not due for this time. It doubles with each failure, five times at most. Each call makes one attempt
+    /// After a failure, the job is not due for this time. It doubles with each failure, five times at most. Each call
+    /// makes one attempt
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "job")]
     retry_backoff: Option<Duration>,
 
@@ -98,7 +103,8 @@ impl JobOptions {
         Ok(Some(job))
     }
 
-    /// Explains a job that is not due, with the outcome's `text`. The ledger is read again only if the exit status depends on it.
+    /// Explains a job that is not due, with the outcome's `text`. The ledger is read again only if the exit status
+    /// depends on it.
     pub async fn not_due(
         &self,
         conn: &mut AsyncMysqlConnection,

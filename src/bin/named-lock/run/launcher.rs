@@ -1,8 +1,9 @@
 //! On Linux, `run` is two processes, so that the command is never unattended if one of them is stopped or killed.
 //!
-//! The launcher is the process that the user started. It starts this program again as the supervisor, forwards signals to it, and
-//! reports its exit status. The supervisor holds the lock and runs the command. If the launcher is killed, the supervisor keeps the
-//! lock until the command ends, as flock(1) does. If the supervisor is killed, the launcher kills the command.
+//! The launcher is the process that the user started. It starts this program again as the supervisor, forwards signals
+//! to it, and reports its exit status. The supervisor holds the lock and runs the command. If the launcher is killed,
+//! the supervisor keeps the lock until the command ends, as flock(1) does. If the supervisor is killed, the launcher
+//! kills the command.
 
 use std::{
     env, io,
@@ -80,8 +81,8 @@ fn attach(launcher: &str) -> Result<(), Failure> {
     }
 }
 
-/// Starts the command in the launcher's process group, which has the terminal. Then the supervisor leaves that group, so that Ctrl-Z
-/// and `kill -9 %1` don't reach it.
+/// Starts the command in the launcher's process group, which has the terminal. Then the supervisor leaves that group,
+/// so that Ctrl-Z and `kill -9 %1` don't reach it.
 pub fn spawn_and_detach(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
     if !cfg!(target_os = "linux") {
         return spawn();

@@ -1,7 +1,8 @@
 //! Ends the processes that a stopped or crashed command has left running.
 //!
-//! Each orphan is treated as the command was: it alone gets the signal, so that it can let its children finish. They get theirs if they
-//! outlive it, or after half of the grace, because a shell runs its trap only after its current step.
+//! Each orphan is treated as the command was: it alone gets the signal, so that it can let its children finish. They
+//! get theirs if they outlive it, or after half of the grace, because a shell runs its trap only after its current
+//! step.
 
 use std::{collections::HashMap, mem, time::Duration};
 

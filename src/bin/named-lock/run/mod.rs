@@ -54,7 +54,8 @@ pub async fn run(options: &Run) -> Result<u8, Failure> {
             Err(NotRun::Disconnected(failure)) => failure,
         };
         wait.was_cut = connected.elapsed() > LONG_WAIT;
-        // Without a time limit, only a cut wait is retried. Otherwise the runs of a crontab would pile up unnoticed while the server is down.
+        // Without a time limit, only a cut wait is retried. Otherwise the runs of a crontab would pile up unnoticed
+        // while the server is down.
         let left = options.time_left(wait.start).or(wait.was_cut.then_some(Duration::MAX));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return Err(failure) };
         if options.verbose {

@@ -27,22 +27,23 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 ///
 /// It waits in the server's queue. On a terminal, it says who holds the lock.
 ///
-/// Signals go to the command alone. If it was stopped, what it has left running gets TERM, and KILL after --grace. The lock is released
-/// last.
+/// Signals go to the command alone. If it was stopped, what it has left running gets TERM, and KILL after --grace. The
+/// lock is released last.
 ///
-/// If the lock is lost (its session was killed, or the server ended), another command may begin. A message says so at once, and the
-/// command is stopped: see --on-loss.
+/// If the lock is lost (its session was killed, or the server ended), another command may begin. A message says so at
+/// once, and the command is stopped: see --on-loss.
 ///
 /// A TIME is in seconds, or has units: 0.5, 250ms, "1m 30s", 2h, 1d.
 #[derive(Args)]
 #[command(version, override_usage = USAGE, after_help = exit_status::OF_RUN)]
 pub struct Run {
-    /// The lock, if it is not the first argument. Of all commands with the same name on the same server, one runs at a time
+    /// The lock, if it is not the first argument. Of all commands with the same name on the same server, one runs at a
+    /// time
     #[arg(long, value_parser = lock_name, required_unless_present = "words")]
     name: Option<LockName>,
 
-    /// Run at most N commands with this name at once, on all hosts together, N from 1 to 64. All of them must have the same N. They
-    /// don't exclude commands without this option
+    /// Run at most N commands with this name at once, on all hosts together, N from 1 to 64. All of them must have the
+    /// same N. They don't exclude commands without this option
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64), group = "several")]
     permits: Option<u32>,
 
@@ -74,13 +75,15 @@ pub struct Run {
     #[arg(long)]
     pub verbose: bool,
 
-    /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this lock, by which
-    /// other systems can refuse writes that come too late. Needs the table of `named-lock init --apply`. Not with --permits or --shared
+    /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this
+    /// lock, by which other systems can refuse writes that come too late. Needs the table of `named-lock init --apply`.
+    /// Not with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
-    /// Treat a read-only server, such as a replica or a former primary, as one that is down: wait for a writable one within --timeout, or
-    /// fail. If the server becomes read-only while the command runs, the lock is lost [default: only warn]
+    /// Treat a read-only server, such as a replica or a former primary, as one that is down: wait for a writable one
+    /// within --timeout, or fail. If the server becomes read-only while the command runs, the lock is lost [default:
+    /// only warn]
     #[arg(long)]
     pub require_writable: bool,
 
@@ -92,8 +95,8 @@ pub struct Run {
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub max_time: Option<Duration>,
 
-    /// The time from SIGTERM to SIGKILL, for what a stopped command has left running, after --max-time, and after a lost lock.
-    /// After a loss, SIGKILL comes within --idle-limit in any case
+    /// The time from SIGTERM to SIGKILL, for what a stopped command has left running, after --max-time, and after a
+    /// lost lock. After a loss, SIGKILL comes within --idle-limit in any case
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 

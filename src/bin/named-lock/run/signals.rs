@@ -111,8 +111,8 @@ fn event(origin: Origin) -> Option<Event> {
     })
 }
 
-/// Returns a filter for the signals that may be caught. Those that `nohup` or the like has ignored must stay so, or the command would
-/// not inherit that. Only Linux lists them.
+/// Returns a filter for the signals that may be caught. Those that `nohup` or the like has ignored must stay so, or the
+/// command would not inherit that. Only Linux lists them.
 fn not_ignored() -> impl Fn(&Signal) -> bool + Copy {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -21,7 +21,8 @@ pub struct Session {
     pub limits_statements: bool,
 }
 
-/// Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`. A MariaDB without InnoDB would refuse `@@innodb_read_only`.
+/// Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`. A MariaDB without InnoDB would refuse
+/// `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
         "SELECT CAST(CONNECTION_ID() AS UNSIGNED), @@SESSION.wait_timeout, CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') \
@@ -44,7 +45,8 @@ pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResul
     conn.batch_execute("SET SESSION max_statement_time = 0").await
 }
 
-/// Limits each wait for a locked table or row. A limit in the client alone would leave the session waiting, with its named locks.
+/// Limits each wait for a locked table or row. A limit in the client alone would leave the session waiting, with its
+/// named locks.
 pub async fn limit_table_waits(conn: &mut AsyncMysqlConnection, limit: Duration) -> QueryResult<()> {
     let seconds = limit.as_secs().clamp(2, MAX_TABLE_WAIT);
     let for_tables = format!("SET SESSION lock_wait_timeout = {seconds}");

@@ -26,7 +26,8 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 /// A command that outlives a SIGHUP by this time, and then succeeds, has taken it for a reload.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
-/// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be gone.
+/// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be
+/// gone.
 pub async fn supervise(
     options: &Run,
     variables: &Variables,

@@ -56,7 +56,8 @@ impl Watchdog<'_> {
 
     /// Probes on other connections, because the waiting one would lose its place in the server's queue.
     ///
-    /// A probe without a response proves nothing, because a full proxy looks like a dead server. TCP keepalive tells those apart.
+    /// A probe without a response proves nothing, because a full proxy looks like a dead server. TCP keepalive tells
+    /// those apart.
     async fn connection_dead(&self) {
         let (mut failed, mut pause) = (0, PROBE_INTERVAL);
         while failed < MAX_FAILED_PROBES {
@@ -68,7 +69,8 @@ impl Watchdog<'_> {
         }
     }
 
-    /// Returns whether the lock is free although our session does not wait for it, as after a failover. `None` means no connection.
+    /// Returns whether the lock is free although our session does not wait for it, as after a failover. `None` means no
+    /// connection.
     async fn is_waiter_gone(&self) -> Option<bool> {
         let mut conn = self.address.connect().await.ok()?;
         // The process list alone would mislead behind a proxy, which may change the session until a lock is requested.

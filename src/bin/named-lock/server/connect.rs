@@ -12,10 +12,12 @@ use crate::failure::Failure;
 /// The time limit of each step, for a host that does not respond.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
-/// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317, 1927).
+/// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317,
+/// 1927).
 const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 1927];
 
-/// The error numbers of a login without the encryption that the account (1045, 1698) or the server (3159) requires. A wrong password has the same.
+/// The error numbers of a login without the encryption that the account (1045, 1698) or the server (3159) requires. A
+/// wrong password has the same.
 const DENIED: [u16; 3] = [1045, 1698, 3159];
 
 pub struct ConnectError {

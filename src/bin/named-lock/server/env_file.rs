@@ -1,7 +1,7 @@
 //! Reads `DATABASE_URL` from an application's `.env` file.
 //!
-//! The syntax is that of dotenvy, which Diesel uses. That crate silently expands unset variables and `${NAME:-default}` to nothing, which
-//! can lead to another server, and it loses the rest of a file after a lone quote.
+//! The syntax is that of dotenvy, which Diesel uses. That crate silently expands unset variables and `${NAME:-default}`
+//! to nothing, which can lead to another server, and it loses the rest of a file after a lone quote.
 
 use std::{collections::HashMap, env, path::Path};
 

@@ -26,8 +26,8 @@ const NO_NODE: &str =
 
 #[derive(Args)]
 pub struct Server {
-    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but not one in
-    /// DATABASE_URL, in a file or typed in [env: DATABASE_URL]
+    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but not
+    /// one in DATABASE_URL, in a file or typed in [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,
 
@@ -68,8 +68,8 @@ impl Server {
             None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()),
         };
         let defaults = self.credentials.defaults()?;
-        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of any client,
-        // but an empty URL is more likely a variable that was not filled in.
+        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of
+        // any client, but an empty URL is more likely a variable that was not filled in.
         let has_fallback = defaults.names_server() || (url.is_none() && self.credentials.defaults_file.is_some());
         let url = url.filter(|url| !url.is_empty() || self.env_file.is_some());
         if url.is_none() && !has_fallback {

@@ -4,7 +4,8 @@ use std::{env, fs, path::Path};
 
 use rustix::process::geteuid;
 
-/// Those of Debian, Red Hat and SUSE. `/tmp/mysql.sock` is left out, because any user could create it and collect passwords.
+/// Those of Debian, Red Hat and SUSE. `/tmp/mysql.sock` is left out, because any user could create it and collect
+/// passwords.
 const SOCKETS: [&str; 3] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/run/mysql/mysql.sock"];
 
 pub fn socket() -> Option<String> {

@@ -37,7 +37,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Completes the settings of a URL from an option file, which can't weaken them. `given` is what the driver's own parameters ask for.
+    /// Completes the settings of a URL from an option file, which can't weaken them. `given` is what the driver's own
+    /// parameters ask for.
     pub fn or(self, file: Self, given: Option<&SslOpts>) -> Self {
         let mode = self.mode.or(self.implied_mode(given).max(file.mode));
         Self { mode, ca: self.ca.or(file.ca), cert: self.cert.or(file.cert), key: self.key.or(file.key) }
@@ -90,14 +91,16 @@ impl Tls {
     }
 }
 
-/// The driver ignores an error whose text contains `NotValidForName`. Today's rustls words that error differently, but quotes the
-/// expected name in it, so we expect that word. rustls checks the name only after it has verified the chain, and if either library
-/// changes, the handshake fails. Trying the true name first would break a handshake in each call, for which servers block a host.
+/// The driver ignores an error whose text contains `NotValidForName`. Today's rustls words that error differently, but
+/// quotes the expected name in it, so we expect that word. rustls checks the name only after it has verified the chain,
+/// and if either library changes, the handshake fails. Trying the true name first would break a handshake in each call,
+/// for which servers block a host.
 fn without_name_check(tls: SslOpts) -> SslOpts {
     tls.with_danger_skip_domain_validation(true).with_danger_tls_hostname_override(Some("NotValidForName"))
 }
 
-/// Returns the remedy for a certificate that OpenSSL accepts and rustls does not. The driver passes on only the error's text.
+/// Returns the remedy for a certificate that OpenSSL accepts and rustls does not. The driver passes on only the error's
+/// text.
 pub fn remedy(error: &str) -> Option<&'static str> {
     if error.contains("UnsupportedCertVersion") {
         return Some(

@@ -16,7 +16,8 @@ use crate::values::duration;
 /// A host that vanishes while a lock is waited for would not be noticed otherwise.
 const KEEPALIVE_MS: &str = "60000";
 
-/// Parameters that matter only to the application. All other unknown ones are refused, because they may be misspelt TLS options.
+/// Parameters that matter only to the application. All other unknown ones are refused, because they may be misspelt TLS
+/// options.
 const IGNORED: [&str; 9] = [
     "charset",
     "collation",

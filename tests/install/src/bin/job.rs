@@ -1,5 +1,5 @@
-//! `job KEY COMMAND...` migrates, runs the command as a job once for the key, and prints the outcome. The key `-` stands for
-//! the current period.
+//! `job KEY COMMAND...` migrates, runs the command as a job once for the key, and prints the outcome. The key `-`
+//! stands for the current period.
 //!
 //! It is built with 915f84b, with 54a3d8e and with today's release.
 

@@ -1,4 +1,5 @@
-//! A service that was written for 491ff8d, with every name that has changed since. It is built with that release and with today's.
+//! A service that was written for 491ff8d, with every name that has changed since. It is built with that release and
+//! with today's.
 //!
 //! It migrates, runs a job once, and prints a checked token from each of 20 sections.
 #![allow(deprecated)]

@@ -19,8 +19,8 @@ pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_GETS_A_TURN: &str = "every client gets its turn";
 
 impl Scenario {
-    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two stay true,
-    /// and a run without end is possible in an endless scenario only.
+    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two
+    /// stay true, and a run without end is possible in an endless scenario only.
     pub fn claims(&self) -> Vec<Property<Self>> {
         let mut claims = vec![
             Property::always(LIVE_SECTION_HOLDS, |scenario: &Self, state| {

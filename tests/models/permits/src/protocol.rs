@@ -1,6 +1,7 @@
 //! The protocol of permits, as clients follow it.
 //!
-//! A statement runs lock by lock, and steps of other clients come between. What holds then, holds for atomic statements, too.
+//! A statement runs lock by lock, and steps of other clients come between. What holds then, holds for atomic
+//! statements, too.
 
 use crate::{
     scenario::{Flaw, Scenario},
@@ -35,8 +36,8 @@ impl Scenario {
         };
     }
 
-    /// Returns the slots that ENTER, or a poll of the head, may find free. It may find any of them, because a statement tries
-    /// each slot at a moment of its own.
+    /// Returns the slots that ENTER, or a poll of the head, may find free. It may find any of them, because a statement
+    /// tries each slot at a moment of its own.
     pub fn free_slots(&self, state: &State, client: Client) -> Vec<Lock> {
         let tries = matches!(state.phases[client], Phase::Entering | Phase::Head)
             && state.server.is_alive(client)

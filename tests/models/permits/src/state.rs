@@ -20,7 +20,8 @@ pub struct State {
 pub enum Phase {
     /// Has not asked yet.
     Idle,
-    /// ENTER runs, and the session has acquired the turnstile. If the turnstile is taken, ENTER ends at once, in `Busy`.
+    /// ENTER runs, and the session has acquired the turnstile. If the turnstile is taken, ENTER ends at once, in
+    /// `Busy`.
     Entering,
     /// ENTER has responded that the turnstile is taken. No statement runs.
     Busy,

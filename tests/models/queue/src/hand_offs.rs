@@ -1,5 +1,5 @@
-//! What passes from turn to turn. That every hand-off that was passed is taken up, and that nobody takes up a lock that is
-//! held already or was left behind, is checked after every run and at every acquire.
+//! What passes from turn to turn. That every hand-off that was passed is taken up, and that nobody takes up a lock that
+//! is held already or was left behind, is checked after every run and at every acquire.
 
 use std::collections::BTreeSet;
 

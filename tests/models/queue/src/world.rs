@@ -166,7 +166,8 @@ impl World {
         true
     }
 
-    /// Ends a turn. The next thread gets the lock if it can use it. Returns the response of `can_pass` and the outcome of `pass`.
+    /// Ends a turn. The next thread gets the lock if it can use it. Returns the response of `can_pass` and the outcome
+    /// of `pass`.
     pub(crate) fn hand_off(&self, turn: Turn<usize, Held>, held: Held) -> (bool, bool) {
         let can_pass = turn.can_pass();
         match turn.pass(held) {

@@ -11,8 +11,8 @@ use crate::{
     scenario::{Client, Scenario, Server},
 };
 
-/// What a query and a grant have in place of their moments: of the queries that a client sends between two grants, it makes no difference
-/// which one is the first.
+/// What a query and a grant have in place of their moments: of the queries that a client sends between two grants, it
+/// makes no difference which one is the first.
 pub type Tick = u8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

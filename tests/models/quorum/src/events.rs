@@ -20,7 +20,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum What {
     Start,
-    /// The server executes the order. If it is `Connect`, the client hears it at once: nobody else can see the difference.
+    /// The server executes the order. If it is `Connect`, the client hears it at once: nobody else can see the
+    /// difference.
     Execute(Order, usize),
     Hear(Response, usize),
     DeadlinePasses(usize),

@@ -1,5 +1,5 @@
-//! While the configured nodes are changed, some clients have the old ones and others the new ones. That is safe if each majority of
-//! the old ones has a node in common with each majority of the new ones.
+//! While the configured nodes are changed, some clients have the old ones and others the new ones. That is safe if each
+//! majority of the old ones has a node in common with each majority of the new ones.
 
 use crate::{
     flaws::refute,

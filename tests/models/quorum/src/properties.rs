@@ -25,8 +25,8 @@ pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
 pub const ALL_CONFIRMED: &str = "without a fault, all nodes are confirmed";
 
 impl Scenario {
-    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two stay true,
-    /// and a run without end does nothing for ever but ping.
+    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two
+    /// stay true, and a run without end does nothing for ever but ping.
     pub fn claims(&self) -> Vec<Claim> {
         let mut claims = vec![
             Claim::always(NO_OVERLAP, |_, state| {
@@ -84,8 +84,8 @@ impl Scenario {
         sights
     }
 
-    /// Returns whether a client may find nodes busy although it holds its first one. Otherwise, all clients queue on the same node,
-    /// and the client that has it finds the others free.
+    /// Returns whether a client may find nodes busy although it holds its first one. Otherwise, all clients queue on
+    /// the same node, and the client that has it finds the others free.
     fn is_contended(&self) -> bool {
         let first = self.clients[0][0];
         self.faults > 1 && self.required != Some(0) || self.clients.iter().any(|nodes| nodes[0] != first)

@@ -67,7 +67,8 @@ pub enum Flaw {
     NewcomerCounts,
     /// Responses to queries from before the grant prove it, too.
     OldResponsesProve,
-    /// The session's grant is taken for a response that the member's session holds the lock, even if that is another session.
+    /// The session's grant is taken for a response that the member's session holds the lock, even if that is another
+    /// session.
     GrantIsAResponse,
     /// A member that could not be queried is taken for one that has responded.
     UnqueriedResponds,

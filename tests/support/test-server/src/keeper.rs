@@ -16,8 +16,8 @@ const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// A small shell process that owns one server and its folder.
 ///
-/// It is no thread or `Drop` of this process, because those don't run after `kill -9`. It waits for the end of a pipe whose
-/// other end we hold, then kills the server and removes the folder. It has a process group of its own, so that a
+/// It is no thread or `Drop` of this process, because those don't run after `kill -9`. It waits for the end of a pipe
+/// whose other end we hold, then kills the server and removes the folder. It has a process group of its own, so that a
 /// Ctrl-C meant for us doesn't reach it or the server.
 pub(crate) struct Keeper {
     process: Child,

@@ -1,5 +1,5 @@
-# Fills a data folder: by a copy of one that was made before, or by making it and keeping a copy. $1: where the copy is kept;
-# $2: the data folder; then the command line that makes it.
+# Fills a data folder: by a copy of one that was made before, or by making it and keeping a copy. $1: where the copy is
+# kept; $2: the data folder; then the command line that makes it.
 kept=$1 data=$2
 shift 2
 if [ -d "$kept" ]; then

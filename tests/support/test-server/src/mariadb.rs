@@ -69,7 +69,8 @@ fn small() -> CommandLine {
     vec!["--innodb-log-file-size=16M".into()]
 }
 
-/// The library of Galera that belongs to the [product wanted](Product::wanted), as the option `--wsrep-provider` takes it.
+/// The library of Galera that belongs to the [product wanted](Product::wanted), as the option `--wsrep-provider` takes
+/// it.
 ///
 /// # Errors
 ///

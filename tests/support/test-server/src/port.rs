@@ -4,7 +4,8 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::{TcpListener, UdpSocket};
 use std::{io, mem};
 
-/// A port that no other test chooses as long as this lives, in whatever process: its server may not listen yet, or be down for a while.
+/// A port that no other test chooses as long as this lives, in whatever process: its server may not listen yet, or be
+/// down for a while.
 pub(crate) struct Port {
     pub(crate) number: u16,
     /// The same number of UDP, which is of no use to a server, and can be had once.

@@ -42,7 +42,8 @@ impl Setting<'_> {
         let folder = self.folder.name();
         let mut options = vec![
             format!("--datadir={}", self.data()),
-            // A server removes what looks left over in its folder for temporary files, so that two would hurt each other.
+            // A server removes what looks left over in its folder for temporary files, so that two would hurt each
+            // other.
             format!("--tmpdir={folder}"),
             "--innodb-buffer-pool-size=32M".into(),
             "--loose-innodb-flush-method=nosync".into(),

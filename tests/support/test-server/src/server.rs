@@ -17,7 +17,8 @@ const START_LIMIT: Duration = Duration::from_secs(600);
 /// How often a server that comes up is asked whether it is up.
 const START_POLL: Duration = Duration::from_millis(10);
 
-/// While the first account for all hosts is created, MariaDB 10.5 may refuse a connection (error 1130). So there is one from the start.
+/// While the first account for all hosts is created, MariaDB 10.5 may refuse a connection (error 1130). So there is one
+/// from the start.
 const INIT: &str = "CREATE DATABASE IF NOT EXISTS test;\nCREATE USER IF NOT EXISTS anywhere@'%';\n";
 
 /// A real server, private to this process unless `DATABASE_URL` named it.
@@ -52,7 +53,8 @@ impl Server {
         Self::start_with(product, &[])
     }
 
-    /// Like [`start`](Self::start), with command line options of the server's own (`--wait-timeout=5`); they win over ours.
+    /// Like [`start`](Self::start), with command line options of the server's own (`--wait-timeout=5`); they win over
+    /// ours.
     ///
     /// # Errors
     ///

@@ -9,7 +9,8 @@ impl Server {
     ///
     /// With `DATABASE_URL` set it is that one, otherwise a private one of the [product wanted](Product::wanted).
     ///
-    /// If there is none, this ends the process with one message that says what to do. A panic would repeat it for each test.
+    /// If there is none, this ends the process with one message that says what to do. A panic would repeat it for each
+    /// test.
     pub fn shared() -> &'static Server {
         static SHARED: OnceLock<Server> = OnceLock::new();
         SHARED.get_or_init(|| {

@@ -1,5 +1,5 @@
-//! A proxy that lets commands fail as if `KILL QUERY` had interrupted them: as many as a test says, of those whose SQL contains a
-//! text.
+//! A proxy that lets commands fail as if `KILL QUERY` had interrupted them: as many as a test says, of those whose SQL
+//! contains a text.
 
 use std::{
     collections::HashMap,
@@ -23,7 +23,8 @@ const ERROR: u8 = 0xFF;
 /// What a client may agree with the server upon.
 const QUERY_ATTRIBUTES: u32 = 1 << 27;
 
-/// In place of the command, or after it, so that the server's own diagnostics are those of a statement that was interrupted.
+/// In place of the command, or after it, so that the server's own diagnostics are those of a statement that was
+/// interrupted.
 const INTERRUPTED: &str =
     "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
 
@@ -119,7 +120,8 @@ impl Shared {
         capabilities: u32,
         statements: &Statements,
     ) -> io::Result<()> {
-        // What libmysqlclient puts before the SQL, if the server can take it: no attributes (MySQL manual, "Query Attributes").
+        // What libmysqlclient puts before the SQL, if the server can take it: no attributes (MySQL manual, "Query
+        // Attributes").
         let mut attributes: &[u8] = &[];
         loop {
             let packet = read_packet(&mut client)?;
@@ -189,7 +191,8 @@ fn pump_responses(mut server: TcpStream, mut client: TcpStream, statements: &Sta
     let _ = client.shutdown(std::net::Shutdown::Both);
 }
 
-/// Forwards the server's greeting, and returns what it is capable of (MySQL source documentation, "Protocol::HandshakeV10").
+/// Forwards the server's greeting, and returns what it is capable of (MySQL source documentation,
+/// "Protocol::HandshakeV10").
 fn greet(server: &mut impl Read, client: &mut impl Write) -> io::Result<u32> {
     let packet = read_packet(server)?;
     client.write_all(&packet)?;

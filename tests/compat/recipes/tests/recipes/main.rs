@@ -1,4 +1,5 @@
-//! Sections in the pools and connections of other crates, on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Sections in the pools and connections of other crates, on a real server: `TEST_SERVER=mariadb` (the default) or
+//! `TEST_SERVER=mysql`.
 
 mod async_bb8_diesel;
 #[path = "../../../../bounds.rs"]

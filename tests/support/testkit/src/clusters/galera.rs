@@ -52,7 +52,8 @@ impl Cluster {
         wait_for_loss(first);
     }
 
-    /// The node and the others hear nothing of each other any more, and both sides have noticed it. Clients reach all of them.
+    /// The node and the others hear nothing of each other any more, and both sides have noticed it. Clients reach all
+    /// of them.
     pub fn partition(&self, node: usize) {
         connect_to(&self.nodes[node]).batch_execute("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
         wait_for_loss(&self.nodes[node]);
@@ -94,7 +95,8 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
         "gcache.size=1M",
         // A node that is started again joins as at first.
         "pc.recovery=FALSE",
-        // Otherwise fifteen seconds may pass until silent nodes are missed. With less than this, a busy machine loses nodes that are well.
+        // Otherwise fifteen seconds may pass until silent nodes are missed. With less than this, a busy machine loses
+        // nodes that are well.
         "evs.suspect_timeout=PT5S",
         "evs.inactive_timeout=PT7.5S",
         "evs.install_timeout=PT7.5S",

@@ -50,8 +50,8 @@ pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
     .await
 }
 
-/// Connects through a proxy that forwards what a poll has sent when that poll is over. So a future that is [`polled`] waits for each response,
-/// even if its thread loses the processor right after a query.
+/// Connects through a proxy that forwards what a poll has sent when that poll is over. So a future that is [`polled`]
+/// waits for each response, even if its thread loses the processor right after a query.
 pub async fn connect_slowly_to(url: &str) -> AsyncDbConnection {
     let mut url = Url::parse(url).expect("a URL");
     let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
