@@ -13,22 +13,25 @@ MAX_OTHERS = 0.1
 
 HEAD = f"""# Benchmarks
 
-`benches/run` writes this page; `benches/run CASE` prints one case. Values are medians of rounds. *Ratio* compares with the
-table's first row, round by round. The percentage is the spread: the interquartile range of the ratio, or else of the value, over its
-median. *Noisy* marks a spread above {MAX_SPREAD:.0%}, or other processes using over {MAX_OTHERS} CPUs. Counts have no spread."""
+`benches/run` writes this page; `benches/run CASE` prints one case. Values are medians of rounds. *Ratio* compares with
+the table's first row, round by round. The percentage is the spread: the interquartile range of the ratio, or else of
+the value, over its median. *Noisy* marks a spread above {MAX_SPREAD:.0%}, or other processes using over {MAX_OTHERS}
+CPUs. Counts have no spread."""
 
-REQUEST = """A *request* is what an async service pays: a checkout from bb8, the lock, one query and the release, at 1 ms a round trip.
-With 8 tasks, the value is the elapsed time divided by the number of requests. distributed-lock-mysql keeps its lock on a connection of
-its own pool, so its query needs a second checkout. The tables of *uncontended* sections show the cost without a network."""
+REQUEST = """A *request* is what an async service pays: a checkout from bb8, the lock, one query and the release, at
+1 ms a round trip. With 8 tasks, the value is the elapsed time divided by the number of requests. distributed-lock-mysql
+keeps its lock on a connection of its own pool, so its query needs a second checkout. The tables of *uncontended*
+sections show the cost without a network."""
 
 CHARTED = "Uncontended section, blocking"
 CHART = "![Time of an uncontended blocking section](benchmark.svg)"
 
 METHOD = """## Method
 
-* **Uncontended**: warm connections through the Unix socket, client and server pinned to one CPU, rounds in random order. The quorum
-  and the contended cases are not pinned.
-* **Bare** rows send only prepared `GET_LOCK` and `RELEASE_LOCK`. This crate also checks re-entry and the session's identity.
+* **Uncontended**: warm connections through the Unix socket, client and server pinned to one CPU, rounds in random
+  order. The quorum and the contended cases are not pinned.
+* **Bare** rows send only prepared `GET_LOCK` and `RELEASE_LOCK`. This crate also checks re-entry and the
+  session's identity.
 * **Peers** reuse their lock and connection, without TLS. PyMySQLLock always reconnects.
 * **Latency** comes from a proxy that delays each message.
 * **Instructions** are counted by callgrind, round trips by the server.
