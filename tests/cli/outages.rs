@@ -191,7 +191,8 @@ mod slow {
         let url = server.url().to_owned();
         let election = LeaderElection::new("y", move || DbConnection::establish(&url)).unwrap();
         let leader = election.campaign(SOON).unwrap();
-        let entries = || std::fs::read_to_string(log.path()).unwrap().matches("read_only").count();
+        let entries =
+            || std::fs::read_to_string(log.path()).unwrap().to_lowercase().matches("@@global.read_only").count();
         let before = entries();
         // This outlasts the default idle limit, in which the leader pings three times and the candidate renews its
         // wait.
