@@ -137,7 +137,7 @@ fn a_password_in_place_of_its_file_is_not_repeated() {
     for argument in ["secret", "/no/such/secret", "/etc/passwd/secret", &"secret".repeat(50)] {
         let refused = finish(tool(&["holder", "x", "--password-file", argument]));
         assert_eq!(refused.status, 64);
-        assert_one_sentence(&refused.stderr, "--password-file must be a path");
+        assert_one_sentence(&refused.stderr, "can't read the file given to --password-file");
         assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
     }
 }

@@ -139,7 +139,8 @@ impl Credentials {
         if let Some(path) = &self.password_file {
             // The message must not repeat the argument, which may be the password itself.
             if let Err(error) = fs::metadata(path) {
-                return Err(Failure::usage(format!("the argument of --password-file must be a path: {error}")));
+                let text = format!("can't read the file given to --password-file, which must be a path: {error}");
+                return Err(Failure::usage(text));
             }
             let text = TextFile { kind: "password file", path }.read()?;
             return Ok(Some(text.lines().next().unwrap_or_default().to_owned()));
