@@ -32,7 +32,8 @@ fn recorder() -> (impl Instrumentation, mpsc::Receiver<String>) {
 /// Returns the statements of the page's block of SQL, with the abbreviation for the name expanded.
 fn documented() -> Vec<String> {
     let between = |start, end| PAGE.split_once(start).unwrap().1.split_once(end).unwrap().0;
-    let block = between("```sql\n", ";\n```").replace(":name", between("`:name` stands for `", "`"));
+    let name = between("stands for", ".").trim().trim_matches('`');
+    let block = between("```sql\n", ";\n```").replace(":name", name);
     let words = block.lines().filter(|line| !line.starts_with("--")).flat_map(str::split_whitespace);
     Vec::from_iter(words).join(" ").split("; ").map(String::from).collect()
 }
