@@ -249,5 +249,5 @@ fn a_cached_get_lock_that_failed_hangs_at_the_retry_with_libmariadb_only() {
     let hangs = retried.recv_timeout(limit).is_err();
     // Ends the hang.
     let _ = connect().batch_execute(&format!("KILL {id}"));
-    assert_eq!(hangs, with_libmariadb, "the client library has changed: see `session::forget_statements`");
+    assert_eq!(hangs, with_libmariadb, "the client library has changed: see `driver::cache`");
 }
