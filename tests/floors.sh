@@ -3,8 +3,8 @@
 # get the crate from the last commit. To be sourced by tests/run.
 
 test_floors() {
-    local server floors=$target/floors shop_suites=(behaviour fence job migration operator) async_suites=(nonblocking job migration)
-    [ -z "$ci" ] || shop_suites=("${ci_floor_suites[@]}") async_suites=(nonblocking)
+    local server floors=$target/floors shop_suites=(behaviour fence job migration operator)
+    [ -z "$ci" ] || shop_suites=("${ci_floor_suites[@]}")
     pkg-config --exists sqlite3 || install_packages "SQLite, for an application with two backends" libsqlite3-dev
     rm -rf "$floors"/{async,clone,shop} && mkdir -p "$floors"
     cp -R tests/compat/floors/{async,shop} "$floors" && ln -s "$PWD" "$floors/clone"
@@ -17,8 +17,13 @@ test_floors() {
     for server in "${servers[@]}"; do step "three instances of an existing application on $server" run_shop_on "$server"; done
 
     cargo add --quiet --manifest-path "$floors/async/Cargo.toml" diesel-named-lock --git "file://$PWD" --features bb8,deadpool,migrations
-    test_in async async,testkit/async "${async_suites[@]}"
-    step "the compiler's hints" check_hints
+    if [ -n "$ci" ]; then
+        step "the crate compiles on the floors of async" \
+            cargo check --manifest-path "$floors/async/Cargo.toml" --target-dir "$floors" --package diesel-named-lock
+    else
+        test_in async async,testkit/async nonblocking job migration
+        step "the compiler's hints" check_hints
+    fi
 }
 
 add_to_shop() (
