@@ -258,6 +258,7 @@ async fn dropped_in_the_work_a_run_is_abandoned_and_its_lock_free() {
     let (database, job) = (database_with_ledger(), hourly("dropped"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let works = AtomicBool::new(false);
+    // On diesel-async 0.9, `works.load` would resolve to `RunQueryDsl::load`.
     let begun = || AtomicBool::load(&works, Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
     let work = async |_: &mut AsyncDbConnection| {
         works.store(true, Ordering::Relaxed);
@@ -464,6 +465,7 @@ async fn a_job_within_a_value_can_be_spawned_and_frees_its_lock_if_it_is_dropped
         works.store(true, Ordering::Relaxed);
         std::future::pending::<Result<(), Error>>().await
     };
+    // On diesel-async 0.9, `works.load` would resolve to `RunQueryDsl::load`.
     let begun = || AtomicBool::load(&works, Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
     drop_once(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
