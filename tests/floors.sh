@@ -27,9 +27,8 @@ test_floors() {
 }
 
 add_to_shop() (
-    commands=$(block README.md 'cargo add' && block docs/migrations.md 'cargo add')
-    export REPO=file://$PWD
-    (cd "$floors/shop" && bash -ec "$commands" && cargo fetch) &&
+    CLONE=$PWD
+    (cd "$floors/shop" && add_with_migrations --git "file://$CLONE" && cargo fetch) &&
         diff <(locked_packages tests/compat/floors/shop) <(locked_packages "$floors/shop" | grep -v '^diesel-named-lock ')
 )
 

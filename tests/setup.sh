@@ -390,6 +390,18 @@ block() {
         END { exit !found }' "${CLONE:-.}/$1"
 }
 
+# Runs the commands on standard input, but takes this crate from the source that the arguments name. The pages name a
+# git repository before the first publication, and no source after it.
+with_crate_from() {
+    # shellcheck disable=SC2016 # The variable is text of the pages.
+    sed -E -e 's/ --git "\$REPO"//' -e 's/^cargo (add|install) diesel-named-lock/& "$@"/' | bash -es -- "$@"
+}
+
+# Adds this crate to the application in the current folder, as the README and the guide on migrations say.
+add_with_migrations() {
+    block README.md 'cargo add' | with_crate_from "$@" && block docs/migrations.md 'cargo add' | bash -e
+}
+
 # Starts the server $1, and sets `url` to its URL over TCP. It ends with its standard input, and so with the calling
 # subshell.
 start_server() {
