@@ -107,7 +107,7 @@ unpack_package() {
 package_with_oldest_rust() (
     package=$(mktemp -d)
     trap 'rm -rf "$package"' EXIT
-    unpack_package && use_rust "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" && check_unpacked oldest-rust
+    unpack_package && use_oldest_rust && check_unpacked oldest-rust
 )
 
 # Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing

@@ -145,8 +145,9 @@ need_mysql_release() {
 # Installs the package $2 into the folder $1.
 from_conda() { has micromamba && micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"; }
 
-# Switches this shell to the Rust version $1, from rustup or else from conda-forge.
-use_rust() {
+# Switches this shell to the `rust-version` of Cargo.toml, from rustup or else from conda-forge.
+use_oldest_rust() {
+    set -- "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
     local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/rust-$1
     if [ ! -e "$folder/bin/cargo" ] && { rustup run "$1" cargo --version || rustup toolchain install "$1" --profile minimal; }; then
         export RUSTUP_TOOLCHAIN=$1

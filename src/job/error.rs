@@ -101,7 +101,8 @@ pub enum JobError {
 
     /// The ledger could not be read, or the start could not be written to it. The closure has not run.
     ///
-    /// Or what raw SQL had left uncommitted before the job could not be committed. The server may have rolled it back.
+    /// It is also returned if a transaction that raw SQL left open could not be committed. The server may have rolled
+    /// it back.
     ///
     /// If the connection broke while the start was being written, the ledger may show an abandoned run.
     #[error("job `{job}` has not run: its ledger can't be read or written: {source}")]

@@ -135,7 +135,7 @@ impl NamedLock {
 /// * The Performance Schema does not list a lock that was acquired while the instrument `wait/lock/metadata/sql/mdl`
 ///   was off, for as long as that lock is held.
 /// * Waiters are in the order in which their statements began. For sections, that is the order of the server's queue.
-///   It is not for a statement that does something slow before it asks (`SELECT SLEEP(5), GET_LOCK(…)`). If MySQL's
+///   The order may be wrong for a statement that does something slow before `GET_LOCK`, such as `SLEEP(5)`. If MySQL's
 ///   consumer `events_statements_current` is off, waiters that came in the same second are in the order of their
 ///   connection ids.
 ///
