@@ -22,7 +22,7 @@ check() {
     step "formatting" cargo fmt --all --check
     step "lints" cargo clippy "${workspace[@]}" --all-targets --all-features -- -D warnings
     step "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --all-features
-    step "unit tests" cargo test "${packages[@]}" --lib --bins --all-features
+    step "unit tests" cargo test --config "target.'cfg(all())'.runner = ['$PWD/tests/watchdog']" "${packages[@]}" --lib --bins --all-features
     step "doc tests" cargo test "${packages[@]}" --doc --all-features
     [ -n "$all_checks$ci" ] || return 0
     step "the tests with the default features" cargo clippy --all-targets -- -D warnings

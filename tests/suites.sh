@@ -110,12 +110,14 @@ finish_suites() {
 }
 
 run_suite() {
-    local server title suite options log passed failed skipped status=0 start=$SECONDS
+    local server title suite options log watchdog passed failed skipped status=0 start=$SECONDS
     IFS='|' read -r server title suite options <<<"$1"
     log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}${newest:+-newest}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
+    # The long torture run is silent until its end, and has time limits of its own.
+    [ -n "$torture" ] || watchdog=tests/watchdog
     # shellcheck disable=SC2086 # The options are words.
-    TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} "$(sed -n "s/^$suite //p" "$logs/programs")" \
+    TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} $watchdog "$(sed -n "s/^$suite //p" "$logs/programs")" \
         $options "${arguments[@]}" >"$log" 2>&1 || status=$?
     [ -z "$torture" ] || cat "$log"
     read -r passed failed <<<"$(awk '/^test result: / { passed = $4; failed = $6 } END { print passed + 0, failed + 0 }' "$log")"
@@ -138,6 +140,7 @@ failures() {
         }
         BEGIN { print "" }
         /^---- .+ ----$/ { flush(); print "  " $2; reads = listed = 1; next }
+        /^HANGS: / { print "  " $0 }
         /^failures:$/ { flush(); reads = listed = 0 }
         /^(stack backtrace:|note: )/ { reads = 0 }
         /panicked at |^Error: / { reads = listed }

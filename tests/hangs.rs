@@ -1,0 +1,28 @@
+//! `tests/watchdog`, under which `tests/run` starts every test program.
+
+use std::{env, fs, os::unix::process::ExitStatusExt, process::Command, thread};
+
+use rustix::process::Signal;
+use testkit::world::PATIENCE;
+
+const NAME: &str = "a_test_that_hangs_is_killed_and_named";
+
+#[test]
+fn a_test_that_hangs_is_killed_and_named() {
+    if env::var_os("PLAYS_DEAD").is_some() {
+        return thread::sleep(PATIENCE);
+    }
+    // With one thread, the harness prints the name of a test before it runs.
+    for threads in ["1", "2"] {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let status = Command::new("tests/watchdog")
+            .arg(env::current_exe().unwrap())
+            .args(["--test-threads", threads])
+            .envs([("HANG_SECONDS", "1"), ("PLAYS_DEAD", "yes")])
+            .stdout(log.reopen().unwrap())
+            .status();
+        let output = fs::read_to_string(log.path()).unwrap();
+        assert_eq!(status.unwrap().signal(), Some(Signal::KILL.as_raw()), "{output}");
+        assert!(output.contains(&format!("\nHANGS: {NAME},")), "{output}");
+    }
+}
