@@ -28,6 +28,9 @@ const QUERY_ATTRIBUTES: u32 = 1 << 27;
 const INTERRUPTED: &str =
     "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
 
+/// How often the crate tries a statement before it gives up.
+pub const ATTEMPTS: u32 = 20;
+
 /// A proxy in front of a server, over TCP, that interrupts commands as `KILL QUERY` would.
 pub struct InterruptingProxy {
     url: String,
@@ -38,10 +41,17 @@ pub struct InterruptingProxy {
 struct Shared {
     /// Only commands whose SQL contains this.
     sql: Mutex<String>,
-    /// They take effect before.
-    after: AtomicBool,
+    effect: Mutex<Effect>,
     left: AtomicU32,
     interrupted: AtomicU32,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Effect {
+    #[default]
+    Fails,
+    FailsAfterwards,
+    FindsNoRow,
 }
 
 impl InterruptingProxy {
@@ -79,17 +89,22 @@ impl InterruptingProxy {
 
     /// Interrupts the next `times` commands whose SQL contains `sql`; of an empty text, whatever is sent next.
     pub fn interrupt(&self, times: u32, sql: &str) {
-        self.start(times, sql, false);
+        self.start(times, sql, Effect::Fails);
     }
 
     /// Interrupts the next command whose SQL contains `sql` after it has taken effect, and before its response.
     pub fn interrupt_after(&self, sql: &str) {
-        self.start(1, sql, true);
+        self.start(1, sql, Effect::FailsAfterwards);
     }
 
-    fn start(&self, times: u32, sql: &str, after: bool) {
+    /// Lets the next `times` writes whose SQL contains `sql` change no row and report no error, as MariaDB 11.8 may.
+    pub fn interrupt_silently(&self, times: u32, sql: &str) {
+        self.start(times, sql, Effect::FindsNoRow);
+    }
+
+    fn start(&self, times: u32, sql: &str, effect: Effect) {
         sql.clone_into(&mut lock(&self.shared.sql));
-        self.shared.after.store(after, Ordering::SeqCst);
+        *lock(&self.shared.effect) = effect;
         self.shared.interrupted.store(0, Ordering::SeqCst);
         self.shared.left.store(times, Ordering::SeqCst);
     }
@@ -137,12 +152,14 @@ impl Shared {
             };
             let is_prepare = payload.first() == Some(&PREPARE) && sequence == 0;
             if sql.as_ref().is_some_and(|sql| self.interrupts(sql, is_prepare)) {
-                if self.after.load(Ordering::SeqCst) {
+                let effect = *lock(&self.effect);
+                if effect == Effect::FailsAfterwards {
                     statements.swallows.store(true, Ordering::SeqCst);
                     server.write_all(&packet)?;
                 }
-                let length = u8::try_from(1 + attributes.len() + INTERRUPTED.len()).expect("a short packet");
-                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, INTERRUPTED.as_bytes()].concat())?;
+                let instead = if effect == Effect::FindsNoRow { "DO 0" } else { INTERRUPTED };
+                let length = u8::try_from(1 + attributes.len() + instead.len()).expect("a short packet");
+                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, instead.as_bytes()].concat())?;
                 continue;
             }
             if is_prepare {
@@ -153,7 +170,7 @@ impl Shared {
     }
 
     fn interrupts(&self, sql: &str, is_prepare: bool) -> bool {
-        let interrupts = !(is_prepare && self.after.load(Ordering::SeqCst))
+        let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
             && sql.contains(lock(&self.sql).as_str())
             && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
         if interrupts {

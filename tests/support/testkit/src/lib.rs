@@ -6,6 +6,7 @@ pub mod clusters;
 pub mod database;
 pub mod failing;
 pub mod formats;
+pub mod hooks;
 pub mod ignoring;
 pub mod interpreters;
 pub mod interrupting;
