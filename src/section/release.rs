@@ -15,7 +15,11 @@ use super::{
     queries::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
 };
 use crate::{
-    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
+    driver::{
+        Driver,
+        out_of_sync::OutOfSync,
+        retry::{NO_SUCH_SAVEPOINT, error_number, query_with_retry},
+    },
     error::NamedLockError,
     name::LockName,
     session::ConnectionId,
@@ -276,11 +280,14 @@ async fn roll_back_to<D: Driver<C>, C>(conn: &mut C, outer_depth: u32) -> QueryR
             return Ok(());
         }
         let Err(error) = D::roll_back_innermost(conn).await else { continue };
-        // A savepoint that is gone, as after DDL, falls away.
-        if !D::depth(conn).is_ok_and(|left| left < depth) {
-            if outer_depth > 0 {
+        let is_forgotten = D::depth(conn).is_ok_and(|left| left < depth);
+        if outer_depth > 0 {
+            // Diesel forgets a savepoint after any error. Unless it is really gone, as after DDL, the outer section
+            // would commit what was written since.
+            if !is_forgotten || error_number::<D, C>(conn, &error).await != Some(NO_SUCH_SAVEPOINT) {
                 return Err(error);
             }
+        } else if !is_forgotten {
             // Diesel does not try its `ROLLBACK` again.
             roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
             D::set_no_transaction(conn);

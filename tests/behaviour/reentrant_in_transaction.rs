@@ -10,6 +10,7 @@ use diesel_named_lock::{
 use testkit::{
     backend::DbConnection,
     database::{Database, database},
+    interrupting::InterruptingProxy,
     world::*,
 };
 
@@ -68,6 +69,38 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
     });
     outcome.unwrap();
     assert_eq!(committed(&database), [1, 5]);
+}
+
+#[test]
+fn an_inner_savepoint_that_is_gone_does_not_cost_the_session() {
+    let (database, lock) = shop();
+    let outcome = lock.run_transaction(&mut database.connect(), |conn| {
+        // A change of a table commits, which ends all savepoints.
+        let left_open =
+            lock.run(conn, |conn| Outcome::Ok(begin(conn).and_then(|()| conn.batch_execute("TRUNCATE sales"))?));
+        assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. })), "{left_open:?}");
+        sell(conn, 1)
+    });
+    outcome.unwrap();
+    assert_eq!(committed(&database), [1]);
+}
+
+#[test]
+fn what_an_inner_section_left_open_is_never_committed_although_its_rollback_is_interrupted() {
+    for savepoints in [1, 2] {
+        let (database, lock) = shop();
+        let proxy = InterruptingProxy::to(&database.tcp_url());
+        let outcome = lock.run_transaction(&mut DbConnection::establish(proxy.url()).unwrap(), |conn| {
+            let left_open = lock.run(conn, |conn| {
+                proxy.interrupt(savepoints, "ROLLBACK TO");
+                (0..savepoints).try_for_each(|_| begin(conn).map(|()| sell(conn, 1))?)
+            });
+            assert!(left_open.is_err());
+            Outcome::Ok(())
+        });
+        assert_eq!(committed(&database), [0; 0], "{outcome:?}");
+        assert_free_soon(lock.names()[0].as_str());
+    }
 }
 
 #[test]
