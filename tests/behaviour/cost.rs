@@ -85,7 +85,7 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() 
     let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut elsewhere, name) = (connect(), connect(), fresh("cost_after"));
     let run = |conn: &mut DbConnection, name: &str| {
-        conn.with_named_lock(name, Duration::from_millis(1), |_| Ok::<_, NamedLockError>(()))
+        conn.with_named_lock(name, Duration::from_millis(100), |_| Ok::<_, NamedLockError>(()))
     };
     assert_eq!(get_lock(&mut elsewhere, &name, 0), Some(1));
     run(&mut conn, &fresh("cost_warm")).unwrap();

@@ -347,6 +347,15 @@ fn a_hook_of_the_application_stays_and_every_error_then_clears_the_cache() {
     });
 }
 
+#[test]
+fn with_a_hook_of_the_application_every_form_that_sees_the_error_clears_the_cache() {
+    fn fail_under_own_hook(conn: &mut Pooled) -> QueryResult<f64> {
+        conn.set_instrumentation(own_hook);
+        failing_query(conn)
+    }
+    assert_cache_is_cleared(&FALLIBLE_FORMS, fail_under_own_hook, |result| matches!(result, Err(DatabaseError(..))));
+}
+
 diesel::table! { members { id -> Integer, email -> Text, visits -> Integer } }
 
 fn lock_member(conn: &mut DbConnection, email: &str) -> QueryResult<Vec<i32>> {

@@ -5,7 +5,7 @@ use std::{mem, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, hooks::before_statement, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -358,4 +358,18 @@ fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_
         assert_eq!(number(&mut connect(), &rows), Some(0), "interrupted {} times: committed", interrupted.times);
         assert_eq!(id(conn), own);
     });
+}
+
+/// The first release has shown that the lock was held to the end.
+#[test]
+fn a_lock_that_was_held_twice_is_not_lost_if_its_last_release_is_interrupted_after_its_effect() {
+    let interrupted = Interrupted::new(1);
+    let (mut conn, lock, name) = (interrupted.connect(), interrupted.lock(), interrupted.name.clone());
+    let outcome = lock.run(&mut conn, |conn| {
+        get_lock(conn, &name, 0);
+        conn.set_instrumentation(before_statement(2, "RELEASE_LOCK(", move || interrupted.proxy.interrupt_after("")));
+        Outcome::Ok(())
+    });
+    outcome.unwrap();
+    assert_free(&name);
 }

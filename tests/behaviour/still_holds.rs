@@ -1,10 +1,11 @@
 //! Asking before a step that can't be taken back.
 
+use std::sync::mpsc;
+
+use diesel::Connection;
 use diesel_named_lock::{LockName, NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::world::*;
-
-use testkit::round_trips::round_trips_of;
+use testkit::{hooks::before_each_statement, round_trips::round_trips_of, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -60,4 +61,14 @@ fn asking_is_one_round_trip_on_a_warm_connection() {
     let (mut conn, name) = (connect(), LockName::new(fresh("holds_cost")).unwrap());
     conn.still_holds(&name).unwrap();
     assert_eq!(round_trips_of(&mut conn, |conn| assert!(!conn.still_holds(&name).unwrap())), (1, 0));
+}
+
+#[test]
+fn a_guard_asks_for_several_locks_in_one_round_trip() {
+    let mut guard = NamedLock::all_of(["a", "b", "c"].map(fresh)).unwrap().acquire(connect()).unwrap();
+    let (sent, statements) = mpsc::channel();
+    guard.set_instrumentation(before_each_statement(move |_| sent.send(()).unwrap()));
+    assert!(guard.still_holds().unwrap());
+    assert_eq!(statements.try_iter().count(), 1);
+    guard.release().unwrap();
 }

@@ -9,9 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use diesel::Connection;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
-use testkit::world::*;
+use testkit::{hooks::before_each_statement, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -227,4 +228,19 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     assert_free(&name);
     println!("{granted:?} granted, {timed_out:?} timed out");
     assert!(granted.into_inner() > 0 && timed_out.into_inner() > 0);
+}
+
+/// MySQL would take a limit of zero for none, and wait for a second.
+#[test]
+fn no_wait_begins_after_the_timeout() {
+    let (mut conn, name, timeout) = (connect(), fresh("late"), Duration::from_millis(1));
+    let (_elsewhere, (sent, acquires)) = (hold_elsewhere(&name), mpsc::channel());
+    conn.set_instrumentation(before_each_statement(move |sql| {
+        if sql.contains("GET_LOCK(") {
+            thread::sleep(timeout);
+            sent.send(()).unwrap();
+        }
+    }));
+    assert!(conn.with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(())).unwrap_err().is_timeout());
+    assert_eq!(acquires.try_iter().count(), 1);
 }

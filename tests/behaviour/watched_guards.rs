@@ -19,6 +19,7 @@ use test_server::Server;
 
 use testkit::{
     backend::{Db, DbConnection},
+    logged::logged,
     proxy::Proxy,
     world::*,
 };
@@ -93,9 +94,11 @@ fn a_killed_session_is_reported_to_a_waiter_to_a_query_and_to_the_callback() {
     watched.on_loss(move || first.send("by the ping").unwrap());
     assert!(!watched.is_lost() && !watched.lost(5 * OFTEN));
     thread::scope(|scope| {
-        let waiting = [(); 3].map(|()| scope.spawn(|| watched.lost(SOON)));
+        let start = Instant::now();
+        let waiting = [(); 3].map(|()| scope.spawn(|| watched.lost(PATIENCE)));
         kill(watched.connection_id().get());
         assert!(waiting.into_iter().all(|thread| thread.join().unwrap()));
+        assert!(start.elapsed() < PATIENCE, "the loss wakes them, not their timeout");
     });
     assert!(watched.is_lost());
     assert_eq!(called.recv_timeout(SOON), Ok("by the ping"));
@@ -113,6 +116,9 @@ fn a_callback_that_panics_does_no_harm() {
     watched.on_loss(|| panic_on_purpose());
     kill_and_wait(watched.connection_id().get());
     assert!(watched.lost(SOON));
+    // From now on, a callback is called at once, on this thread.
+    assert_eq!(logged(|| watched.on_loss(|| panic_on_purpose())).len(), 1);
+    assert_eq!(logged(|| watched.on_loss(|| ())).len(), 0);
     assert_lost(watched.into_guard());
 }
 

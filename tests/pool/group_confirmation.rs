@@ -12,7 +12,7 @@ use std::{
 };
 
 use diesel::{
-    connection::SimpleConnection,
+    connection::{InstrumentationEvent, SimpleConnection},
     prelude::*,
     r2d2::{HandleEvent, ManageConnection, Pool, R2D2Connection, event},
 };
@@ -99,6 +99,54 @@ fn a_panic_costs_the_sections_before_it_nothing() {
         assert_free(name.as_str());
         !had_returned
     });
+}
+
+/// The section before finds the lock free, but the confirmation of the release is still on its way.
+#[test]
+fn a_section_that_asks_during_the_release_is_not_lost() {
+    for panics in [false, true] {
+        let check_ins = Arc::new(CheckIns::default());
+        let pool =
+            Pool::builder().max_size(2).connection_timeout(SOON).event_handler(Box::new(CheckInsOf(check_ins.clone())));
+        let (locks, name) = (grouped(pool.build(Manager::new(server().url())).unwrap()), lock_name("releasing"));
+        wait_until("a section that asks during the release", || {
+            // Until the release, the section before has no connection to ask on.
+            let (mut spare, check_ins) = (Some(locks.pool().get().unwrap()), check_ins.clone());
+            let (asked, has_asked) = mpsc::channel();
+            let (quick, _) = behind_a_quick_section(&locks, &name, move |conn, _| {
+                conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
+                    if let InstrumentationEvent::FinishQuery { query, .. } = event
+                        && let Some(spare) = spare.take_if(|_| query.to_string().contains("RELEASE_LOCK("))
+                    {
+                        drop(spare);
+                        let before = check_ins.0.load(SeqCst);
+                        thread::sleep(10 * TIME_TO_RETURN);
+                        asked.send(check_ins.0.load(SeqCst) > before).unwrap();
+                    }
+                });
+                if panics {
+                    panic_on_purpose();
+                }
+            });
+            quick.unwrap();
+            has_asked.recv().unwrap()
+        });
+    }
+}
+
+/// A thread that gives up at the last moment leaves a hand-off that nobody takes.
+#[test]
+fn no_section_is_lost_because_the_next_one_has_given_up() {
+    let (locks, name) = (grouped(pool_without_ping(2)), lock_name("giving_up"));
+    let contend = || {
+        for _ in 0..1000 {
+            let outcome =
+                locks.with_named_lock(&name, Duration::from_micros(fastrand::u64(1..200)), |_| Outcome::Ok(()));
+            assert!(!outcome.as_ref().is_err_and(NamedLockError::work_ran), "{outcome:?}");
+        }
+    };
+    thread::scope(|scope| drop([(); 6].map(|()| scope.spawn(contend))));
+    assert_free(name.as_str());
 }
 
 /// Three sections, of which the second runs `work` and may be handed on ahead of its proof, and the third is a guard.

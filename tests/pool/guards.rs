@@ -170,6 +170,24 @@ fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
     assert_healthy(locks.pool(), name.as_str());
 }
 
+/// Raw SQL may have left anything in the session.
+#[test]
+fn a_guard_that_is_dropped_by_a_panic_hands_off_no_session() {
+    let (locks, name) = (generous(2), lock_name("guard_panic_session"));
+    let guard = locks.acquire(&lock(&name)).unwrap();
+    let own = guard.connection_id().get();
+    thread::scope(|scope| {
+        let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
+        wait_until_in_line(&locks, &name, 1);
+        let panics = scope.spawn(move || {
+            let _guard = guard;
+            panic_on_purpose()
+        });
+        assert!(panics.join().is_err());
+        assert_ne!(next.join().unwrap().unwrap(), own);
+    });
+}
+
 #[test]
 fn a_guard_that_is_forgotten_gives_no_thread_its_lock() {
     let (locks, name) = (generous(2), lock_name("guard_forgotten"));

@@ -8,7 +8,8 @@ use diesel_named_lock::{
     pool::{CleanSessions, NamedLockPool},
 };
 
-use testkit::world::*;
+use log::Level;
+use testkit::{hooks::before_statement, logged::logged, world::*};
 
 use crate::line::*;
 
@@ -82,6 +83,23 @@ fn a_next_one_that_has_left_is_not_waited_for() {
     });
     outcome.unwrap();
     assert_free(name.as_str());
+}
+
+#[test]
+fn a_lock_is_released_if_the_next_one_leaves_during_its_hand_off() {
+    let (locks, name) = (generous(1), lock_name("unclaimed"));
+    let mut guard = locks.acquire(&NamedLock::new(&name).unwrap()).unwrap();
+    let (own, (of_next, wanted)) = (guard.connection_id().get(), (locks.clone(), name.clone()));
+    let next = thread::spawn(move || of_next.with_named_lock(wanted, Duration::from_secs(1), |_| Outcome::Ok(())));
+    wait_until("the next one to be in line", || locks.waiting(&name) == 1 || next.is_finished());
+    guard.set_instrumentation(before_statement(1, "", || assert!(next.join().unwrap().unwrap_err().is_timeout())));
+    let entries = logged(|| guard.release().unwrap());
+    assert!(
+        entries.last().is_some_and(|entry| entry.level == Level::Debug && entry.text.contains("released")),
+        "{entries:?}"
+    );
+    assert_free(name.as_str());
+    assert_eq!(id(&mut locks.pool().get().unwrap()), own);
 }
 
 #[test]

@@ -9,8 +9,9 @@ use diesel::{
     sql_query,
 };
 use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
+use log::Level;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, logged::logged, world::*};
 
 use crate::line::*;
 
@@ -76,6 +77,29 @@ fn if_no_connection_can_be_opened_the_timeout_holds() {
     }
     let waited = start.elapsed();
     assert!(waited >= timeout && waited < SOON, "{waited:?}, and the pool's own timeout is {SOON:?}");
+}
+
+#[derive(Debug)]
+struct KillsEach;
+
+impl CustomizeConnection<DbConnection, diesel::r2d2::Error> for KillsEach {
+    fn on_acquire(&self, conn: &mut DbConnection) -> Result<(), diesel::r2d2::Error> {
+        let own = id(conn);
+        kill(own);
+        wait_until("the killed session to be gone", || !is_alive(own));
+        Ok(())
+    }
+}
+
+#[test]
+fn if_every_connection_is_dead_one_more_is_tried_than_the_pool_holds_and_each_is_logged() {
+    let builder = Pool::builder().max_size(2).test_on_check_out(false).connection_customizer(Box::new(KillsEach));
+    let locks = NamedLockPool::new(builder.connection_timeout(PATIENCE).build_unchecked(Manager::new(server().url())));
+    let entries = logged(|| {
+        let outcome = locks.with_named_lock(lock_name("all_dead"), PATIENCE, |_| Outcome::Ok(()));
+        assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
+    });
+    assert_eq!(entries.iter().filter(|entry| entry.level == Level::Warn).count(), 3);
 }
 
 /// Killed while it waits on the server, with others in line behind it: it asks again, and none is stranded.

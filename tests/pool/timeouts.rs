@@ -91,7 +91,25 @@ fn time_on_the_server_is_reported_with_the_holder() {
     // The rest; how much the checkout takes depends on the machine.
     let on_server = spent.waited - spent.in_queue - spent.in_checkout;
     assert!(spent.waited >= SHORT && on_server > Duration::ZERO, "{on_server:?} of {:?}", spent.waited);
+    assert!(spent.in_checkout > Duration::ZERO);
     assert_eq!(spent.holder, Some(elsewhere.id));
+}
+
+#[test]
+fn a_timeout_in_the_queue_does_not_name_a_former_holder() {
+    let (locks, name) = (NamedLockPool::builder(pool(1)).max_hand_offs(0).build(), lock_name("former"));
+    let lock = NamedLock::new(&name).unwrap().timeout(PATIENCE);
+    let mut guard = locks.acquire(&lock).unwrap();
+    thread::scope(|scope| {
+        let next = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
+        wait_until_in_line(&locks, &name, 1);
+        release_lock(&mut *guard, name.as_str());
+        let elsewhere = hold_elsewhere(name.as_str());
+        drop(guard);
+        assert_eq!(spent(waits_in_vain(&locks, &name)).holder, None);
+        drop(elsewhere);
+        next.join().unwrap().unwrap();
+    });
 }
 
 /// Time that was spent in the queue is not there for the server any more.
