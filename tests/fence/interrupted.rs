@@ -66,6 +66,18 @@ fn a_check_whose_statement_is_killed_is_repeated() {
     outcome.unwrap();
 }
 
+/// Otherwise, the nodes of a cluster would see no conflict with the next token.
+#[test]
+fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
+    let (database, name) = (database_with_fences(), fresh("silent_check"));
+    let proxy = InterruptingProxy::to(&database.tcp_url());
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    let token = fencing(token(&mut conn, &name));
+    proxy.interrupt_silently(2, "UPDATE named_lock_fences");
+    conn.transaction(|conn| fence::check(conn, &name, token)).unwrap();
+    assert_eq!(number(&mut conn, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences"), Some(1));
+}
+
 /// Does something again and again while its session's statements are killed. Returns how often it was done.
 fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
     let mut conn = database.connect();

@@ -1,6 +1,6 @@
 //! Fencing tokens on async connections.
 
-use diesel::{connection::SimpleConnection as _, sql_query};
+use diesel::{connection::SimpleConnection as _, sql_query, sql_types::Integer};
 use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
 use diesel_named_lock::{
     NamedLockError,
@@ -187,4 +187,19 @@ async fn a_check_gets_no_response_from_an_earlier_query() {
         }
         assert!(matches!(checked, Err(FenceError::Database(_))), "{checked:?}");
     }
+}
+
+/// The dropped statement has as many parameters as the check's `UPDATE`, so the driver would execute it in its place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_check_never_executes_a_statement_that_was_dropped_while_it_was_prepared() {
+    let (database, name) = (database_with_fences(), fresh("in_its_place"));
+    let mut conn = connect_slowly_to(&database.tcp_url()).await;
+    let (old, _new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());
+    conn.batch_execute("CREATE TABLE written (a TEXT, b TEXT) ENGINE = MyISAM").await.unwrap();
+    begin(&mut conn).await.unwrap();
+    let insert = sql_query("INSERT INTO written VALUES (?, ?)").bind::<Integer, _>(1).bind::<Integer, _>(2);
+    assert!(polled(1, insert.execute(&mut conn)).await.is_none());
+    let checked = fence::check(&mut conn, &*name, old).await;
+    assert!(matches!(checked, Err(FenceError::Database(_))), "{checked:?}");
+    assert_eq!(testkit::world::number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written"), Some(0));
 }

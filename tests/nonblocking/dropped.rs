@@ -14,12 +14,16 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
+    hooks::before_each_statement,
     nonblocking::{
-        LONG, Number, bb8_of, connect, deadpool_of, drop_once, id, number,
-        polling::{connect_slowly_to, polled},
+        LONG, Number, bb8_of, begin, connect, deadpool_of, drop_once, id, number,
+        polling::{connect_slowly_to, is_marked, polled},
         table,
     },
-    world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, wait_until},
+    world::{
+        self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, panic_on_purpose,
+        wait_until,
+    },
 };
 use tokio::runtime::Runtime;
 
@@ -47,8 +51,21 @@ async fn drop_in_line<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
 async fn in_the_closure_the_session_ends_and_the_lock_is_free() {
     let (name, mut conn) = (fresh("closure"), connect().await);
     drop_in_the_closure(&mut conn, &name).await;
+    assert!(is_marked(&mut conn));
     assert_free_soon(&name);
     assert_refused(&mut conn, &name).await;
+}
+
+#[tokio::test]
+async fn a_hook_that_panics_at_every_statement_does_not_keep_the_lock_held() {
+    let (name, mut conn, is_hooked) = (fresh("hook"), connect().await, OnceLock::new());
+    let section = conn.with_named_lock(&*name, SOON, async |conn| -> QueryResult<()> {
+        conn.set_instrumentation(before_each_statement(|_| panic_on_purpose()));
+        is_hooked.set(()).unwrap();
+        std::future::pending().await
+    });
+    drop_once(section, "the hook is set", || is_hooked.get().is_some()).await;
+    assert_free_soon(&name);
 }
 
 #[tokio::test]
@@ -326,6 +343,16 @@ async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
     drop_once(first, "its closure runs", || begun.get().is_some()).await;
     let second: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
     assert!(second.is_err());
+}
+
+/// Diesel's next `BEGIN` would panic in a debug build.
+#[tokio::test]
+async fn a_guard_on_which_a_begin_was_dropped_refuses_a_transaction() {
+    let conn = connect_slowly_to(world::server().tcp_url()).await;
+    let mut guard = NamedLock::new(fresh("begin")).unwrap().acquire(conn).await.unwrap();
+    assert!(polled(1, begin(&mut *guard)).await.is_none());
+    let refused: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
+    assert!(refused.is_err());
 }
 
 /// It has the same connection.

@@ -10,9 +10,9 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
-    interrupting::InterruptingProxy,
-    nonblocking::{begin, connect, id, number, polling::connect_to, until},
-    world::{SOON, assert_free, fresh, holder, is_alive, server},
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    nonblocking::{begin, connect, id, number, polling::connect_to, table, until},
+    world::{self, SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, server},
 };
 
 type Outcome<T> = Result<T, NamedLockError>;
@@ -164,19 +164,26 @@ async fn a_roll_back_is_sent_again_however_often_it_is_interrupted() {
         assert!(matches!(error, NamedLockError::Database(diesel::result::Error::NotFound)), "{times}: {error:?}");
         interrupted.assert_unharmed("the roll-back of a transaction", &mut conn).await;
 
-        let left_open: Outcome<_> = interrupted
-            .lock()
-            .run(&mut conn, async |conn| {
-                begin(conn).await?;
-                interrupted.interrupt("")
-            })
-            .await;
-        let depth = match left_open {
-            Err(NamedLockError::TransactionLeftOpen { depth, .. }) => depth,
-            other => panic!("interrupted {times} times: {other:?}"),
-        };
-        assert_eq!(depth, Some(1));
-        interrupted.assert_unharmed("the roll-back of what was left open", &mut conn).await;
+        for sql in ["", "ROLLBACK"] {
+            let left_open: Outcome<_> = interrupted
+                .lock()
+                .run(&mut conn, async |conn| {
+                    begin(conn).await?;
+                    interrupted.interrupt(sql)
+                })
+                .await;
+            let depth = match left_open {
+                Err(NamedLockError::TransactionLeftOpen { depth, .. }) => depth,
+                other => panic!("interrupted {times} times: {other:?}"),
+            };
+            assert_eq!(depth, Some(1));
+            interrupted.assert_unharmed("the roll-back of what was left open", &mut conn).await;
+            interrupted
+                .lock()
+                .run_transaction(&mut conn, async |_| Outcome::Ok(()))
+                .await
+                .expect("a healthy connection");
+        }
     }
 }
 
@@ -198,6 +205,73 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
         begin(&mut conn).await.unwrap();
         assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
     }
+}
+
+/// Diesel's own statement is interrupted, and so is every attempt of the crate at a `ROLLBACK`.
+#[tokio::test]
+async fn a_transaction_that_can_not_be_rolled_back_is_not_left_to_the_next_one() {
+    for outcome in [Ok(()), Err(diesel::result::Error::NotFound)] {
+        let (interrupted, mut conn) = Interrupted::new(1 + ATTEMPTS).await;
+        let table = table(&mut conn).await;
+        let failed = interrupted.lock().run_transaction(&mut conn, async |conn| {
+            conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await?;
+            interrupted.interrupt("")?;
+            outcome
+        });
+        assert!(failed.await.is_err());
+        assert_free_soon(&interrupted.name);
+        let _ = conn.batch_execute("BEGIN").await;
+        assert_eq!(world::number(&mut world::connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
+    }
+}
+
+/// The transaction around it may commit what the closure has written.
+#[tokio::test]
+async fn a_savepoint_that_stays_is_reported_in_place_of_the_works_error() {
+    let (interrupted, conn) = Interrupted::new(1).await;
+    let mut guard = interrupted.lock().acquire(conn).await.unwrap();
+    begin(&mut *guard).await.unwrap();
+    interrupted.interrupt("ROLLBACK TO").unwrap();
+    let told = guard.transaction(async |_| Err::<(), _>(diesel::result::Error::NotFound)).await;
+    assert!(matches!(told, Err(diesel::result::Error::DatabaseError(..))), "{told:?}");
+}
+
+/// The session lives, so its release could succeed although the loss was reported.
+#[tokio::test]
+async fn a_section_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
+    let (interrupted, mut conn) = Interrupted::new(ATTEMPTS).await;
+    let section = interrupted.lock().run(&mut conn, async |conn| {
+        interrupted.interrupt("")?;
+        let computes = conn.keep_alive_while(SOON, async |watch| {
+            until("the loss", || watch.is_lost() && !is_alive(interrupted.session)).await;
+            // A computation may outlast the pings.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        });
+        computes.await;
+        Ok(())
+    });
+    let lost = section.await;
+    assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
+}
+
+#[tokio::test]
+async fn a_guard_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
+    let (interrupted, conn) = Interrupted::new(ATTEMPTS).await;
+    let guard = interrupted.lock().acquire(conn).await.unwrap();
+    interrupted.interrupt("IS_USED_LOCK").unwrap();
+    let watched = guard.keep_alive(SOON).await.unwrap();
+    until("the loss", || watched.is_lost()).await;
+    let lost = watched.into_guard().await.release().await.map(drop).unwrap_err();
+    assert!(matches!(lost.error, NamedLockError::Lost { .. }), "{lost:?}");
+    assert_free_soon(&interrupted.name);
+}
+
+#[tokio::test]
+async fn a_section_that_does_not_get_its_lock_restores_the_timeouts() {
+    let (interrupted, mut conn) = Interrupted::new(0).await;
+    let _elsewhere = hold_elsewhere(&interrupted.name);
+    assert_eq!(interrupted.limited().try_run(&mut conn, async |_| Outcome::Ok(())).await.unwrap(), None);
+    assert_eq!(wait_timeout(&mut conn).await, interrupted.wait_timeout);
 }
 
 #[tokio::test]

@@ -3,14 +3,17 @@
 
 #[cfg(feature = "migrations")]
 mod character_sets;
+mod checkouts;
 #[cfg(feature = "bb8")]
 mod composition;
 mod dropped;
 mod dropped_in_turn;
+mod dropped_waits;
 #[cfg(feature = "bb8")]
 mod first_poll;
 mod guards;
 mod interrupted;
+mod logging;
 mod mobc;
 mod out_of_sync;
 mod reentrant_in_transaction;

@@ -1,6 +1,6 @@
 //! Guards that are kept alive, and learn by themselves that their lock is lost.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use diesel_async::AsyncConnection;
 use diesel_named_lock::{
@@ -9,7 +9,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::AsyncDbConnection,
-    nonblocking::{LONG, bb8_of, connect},
+    nonblocking::{LONG, bb8_of, connect, until},
     proxy::Proxy,
     world::{SOON, assert_free, assert_free_soon, fresh, holder, kill, server, wait_until},
 };
@@ -58,6 +58,16 @@ async fn a_network_partition_is_noticed_when_the_server_may_have_given_the_lock_
     noticed.expect("the silence is noticed, and not only by the time limit of a response");
     drop(watched);
     wait_until("the server to give the session up", || holder(&name).is_none());
+}
+
+#[tokio::test]
+async fn a_guard_whose_runtime_was_blocked_for_the_idle_limit_is_lost() {
+    let (name, limit) = (fresh("blocked"), Duration::from_secs(5));
+    let (watched, start) = (acquire(&name, limit).await.keep_alive(limit / 2).await.unwrap(), Instant::now());
+    until("the response to the first ping", || start.elapsed() > watched.silent_for() || watched.is_lost()).await;
+    wait_until("the silence to count as a loss", || watched.is_lost());
+    let error = watched.into_guard().await.release().await.map(drop).unwrap_err().error;
+    assert!(matches!(error, NamedLockError::Lost { .. }), "{error:?}");
 }
 
 #[tokio::test]

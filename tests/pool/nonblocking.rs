@@ -15,7 +15,7 @@ use diesel_named_lock::{
     LockName, NamedLockError,
     nonblocking::{
         NamedLock,
-        pool::{ConnectionPool, HandedOffEvent, HandleLockEvent, NamedLockPool, TimedOutEvent},
+        pool::{ConnectionPool, HandedOffEvent, HandleLockEvent, LostEvent, NamedLockPool, TimedOutEvent, WaitedEvent},
     },
 };
 use testkit::{
@@ -34,9 +34,20 @@ use tokio::{
 struct Seen {
     handed_off: AtomicU32,
     timed_out: AtomicU32,
+    lost: AtomicU32,
+    /// Whether each section has waited in the queue, and for a connection.
+    waited: std::sync::Mutex<Vec<[bool; 2]>>,
 }
 
 impl HandleLockEvent for Seen {
+    fn handle_waited(&self, event: WaitedEvent<'_>) {
+        self.waited.lock().unwrap().push([event.in_queue, event.in_checkout].map(|time| !time.is_zero()));
+    }
+
+    fn handle_lost(&self, _: LostEvent<'_>) {
+        self.lost.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn handle_handed_off(&self, _: HandedOffEvent<'_>) {
         self.handed_off.fetch_add(1, Ordering::Relaxed);
     }
@@ -65,6 +76,9 @@ on_either_pool! {
     a_panic_of_the_closure_releases_the_lock => survives_a_panic(1);
     what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_pool => begins_and_panics(1);
     a_guard_hands_its_lock_on => guards_hand_on(2);
+    a_lost_lock_is_told => is_lost(1);
+    no_lock_is_handed_on_once_the_time_for_that_is_over => is_released_in_time(1);
+    a_task_queues_for_each_of_its_locks => queues_for_each(1);
     a_pool_without_a_connection_is_told => is_exhausted(1);
     a_turn_that_comes_too_late_is_no_lack_of_connections => comes_too_late(2);
 }
@@ -273,6 +287,7 @@ async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
     });
     assert!(panics.await.unwrap_err().is_panic());
     assert_free(&name);
+    assert_eq!(locks.pool().size(), 0, "its connection is closed at once");
     pass(locks, name).await;
 }
 
@@ -289,12 +304,41 @@ async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
     });
     until("the next one to wait", || locks.total_waiting() == 1).await;
     guard.release().await.unwrap();
-    let next = next.await.unwrap();
+    let next = tokio::time::timeout(SOON, next).await.expect("the hand-off wakes it").unwrap();
     assert_eq!(next.connection_id(), session);
     assert_eq!(seen.handed_off.load(Ordering::Relaxed), 1);
+    assert!(matches!(seen.waited.lock().unwrap()[..], [[_, true], [true, false]]), "{seen:?}");
     drop(next);
     assert_free_soon(&name);
     pass(locks, name).await;
+}
+
+async fn is_lost<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, seen)) = (fresh("lost"), watched(pool));
+    let mut guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
+    guard.batch_execute(&format!("DO RELEASE_LOCK('{name}')")).await.unwrap();
+    guard.release().await.unwrap_err();
+    assert_eq!(seen.lost.load(Ordering::Relaxed), 1);
+}
+
+async fn is_released_in_time<P: ConnectionPool<Db>>(pool: P) {
+    let (name, locks) = (fresh("in_time"), NamedLockPool::builder(pool).max_hand_off_time(Duration::ZERO).build());
+    let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
+    let mut next = pin!(pass(locks.clone(), name.clone()));
+    assert!(polled(1, next.as_mut()).await.is_none(), "it is in line");
+    guard.release().await.unwrap();
+    assert_free(&name);
+    next.await;
+}
+
+async fn queues_for_each<P: ConnectionPool<Db>>(pool: P) {
+    let (both, locks) = (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), NamedLockPool::new(pool));
+    let guard = locks.acquire(&NamedLock::new(&both.names()[1]).unwrap()).await.unwrap();
+    let mut section = pin!(locks.run(&both, async |_| Ok::<_, NamedLockError>(())));
+    assert!(polled(1, section.as_mut()).await.is_none());
+    assert_eq!(locks.waiting(&both.names()[1]), 1);
+    guard.release().await.unwrap();
+    section.await.unwrap();
 }
 
 /// A timeout that has to expire, but not before its section has entered the queue, even on a busy machine.

@@ -1,8 +1,13 @@
 //! A failover that leaves the open connections unanswered, while new ones work.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{Arc, Mutex},
+    thread,
+    time::{Duration, Instant},
+};
 
 use diesel::Connection;
+use diesel_async::pooled_connection::{AsyncDieselConnectionManager, ManagerConfig, deadpool};
 use diesel_named_lock::{
     NamedLockError,
     job::JobError,
@@ -104,7 +109,35 @@ async fn an_async_pool_serves_the_next_task_when_the_first_hangs() {
         serves_the_next_task(bb8, true),
         serves_the_next_task(deadpool, false),
         serves_the_next_task(deadpool, true),
+        serves_the_next_task(|url| deadpool_with_timeout(url, NEVER), true),
     );
+}
+
+/// Tokio's clock is paused, so the times are exact on any machine.
+#[tokio::test]
+async fn the_checkout_of_deadpool_keeps_its_own_timeout() {
+    let pool = deadpool_with_timeout(server().tcp_url(), PATIENCE);
+    let _only = pool.get().await.unwrap();
+    time::pause();
+    let start = time::Instant::now();
+    assert!(matches!(timeout(NEVER, ConnectionPool::<Db>::get(&pool)).await, Ok(Err(_))));
+    assert_eq!(start.elapsed().as_secs(), PATIENCE.as_secs());
+}
+
+#[tokio::test]
+async fn the_checkout_of_deadpool_gets_through_to_a_slow_server() {
+    let conn = Arc::new(Mutex::new(Some(establish(server().tcp_url()).await.unwrap())));
+    let mut config = ManagerConfig::default();
+    config.custom_setup = Box::new(move |_| {
+        let conn = conn.clone();
+        Box::pin(async move {
+            time::sleep(PATIENCE).await;
+            Ok(conn.lock().unwrap().take().unwrap())
+        })
+    });
+    let pool = deadpool::Pool::builder(AsyncDieselConnectionManager::new_with_config("", config)).build().unwrap();
+    time::pause();
+    assert!(matches!(timeout(NEVER, ConnectionPool::<Db>::get(&pool)).await, Ok(Ok(_))));
 }
 
 #[test]
@@ -137,6 +170,47 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
     proxy.resume();
     assert!(matches!(first.recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::Lost { .. })));
     second.release().unwrap();
+}
+
+#[test]
+fn a_thread_whose_release_hangs_after_a_panic_loses_its_turn() {
+    let (proxy, lock) = (Proxy::to(server()), diesel_named_lock::NamedLock::new(fresh("release")).unwrap());
+    let locks = NamedLockPool::new(r2d2_of(proxy.url(), 2));
+    let guard = locks.acquire(&lock).unwrap();
+    proxy.partition();
+    kill(guard.connection_id().get());
+    thread::spawn(move || {
+        let _guard = guard;
+        panic_on_purpose()
+    });
+    locks.acquire(&lock.timeout(stated(11))).unwrap().release().unwrap();
+}
+
+/// The first thread gets its turn from a release, and then waits for longer than a release or a checkout may take.
+#[test]
+fn a_thread_that_waits_for_ever_is_not_overtaken() {
+    let overtakes = |waits_on_server: bool| {
+        let pool = r2d2::Pool::builder()
+            .max_size(3)
+            .connection_timeout(5 * SECOND)
+            .build_unchecked(Manager::new(server().url()));
+        let locks = NamedLockPool::builder(pool).max_hand_offs(0).build();
+        let both = diesel_named_lock::NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().wait_forever();
+        let [a, b] = [0, 1].map(|index| diesel_named_lock::NamedLock::new(&both.names()[index]).unwrap());
+        let guard = locks.acquire(&a).unwrap();
+        thread::scope(|scope| {
+            let _b = (
+                waits_on_server.then(|| b.acquire(connect()).unwrap()),
+                (!waits_on_server).then(|| locks.acquire(&b).unwrap()),
+            );
+            scope.spawn(|| locks.run(&both, |_| Outcome::Ok(())).unwrap());
+            wait_until("the first to queue", || locks.total_waiting() == 1);
+            drop(guard);
+            let second = locks.run(&a.clone().timeout(stated(11)), |_| Outcome::Ok(()));
+            assert!(matches!(second, Err(NamedLockError::Timeout { in_checkout: Duration::ZERO, .. })), "{second:?}");
+        });
+    };
+    thread::scope(|scope| drop([false, true].map(|waits_on_server| scope.spawn(move || overtakes(waits_on_server)))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

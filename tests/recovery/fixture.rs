@@ -38,6 +38,11 @@ pub fn deadpool_of(url: &str, size: usize) -> deadpool::Pool<AsyncDbConnection> 
     deadpool::Pool::builder(AsyncDieselConnectionManager::new(over_tcp(url))).max_size(size).build().unwrap()
 }
 
+pub fn deadpool_with_timeout(url: &str, wait: Duration) -> deadpool::Pool<AsyncDbConnection> {
+    let builder = deadpool::Pool::builder(AsyncDieselConnectionManager::new(over_tcp(url)));
+    builder.max_size(1).wait_timeout(Some(wait)).runtime(::deadpool::Runtime::Tokio1).build().unwrap()
+}
+
 /// A pool with r2d2's defaults: ten connections, which are opened at once and tested at each checkout.
 pub fn default_r2d2(url: &str) -> r2d2::Pool<Manager> {
     r2d2::Pool::new(Manager::new(url)).unwrap()

@@ -1,0 +1,86 @@
+//! How many connections a `NamedLockPool` checks out for a section.
+
+use std::{
+    error::Error,
+    sync::atomic::{AtomicUsize, Ordering::SeqCst},
+};
+
+use diesel_async::AsyncConnection;
+use diesel_named_lock::{
+    NamedLockError,
+    nonblocking::{
+        NamedLock,
+        pool::{ConnectionPool, NamedLockPool},
+    },
+};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    hooks::before_statement,
+    nonblocking::{LONG, connect, id, polling::polled},
+    world::{assert_free, fresh, is_alive, kill, wait_until},
+};
+use tokio::task::yield_now;
+
+const SIZE: usize = 2;
+
+/// A pool that counts its checkouts. So many of them get a connection whose session was killed.
+struct Counting {
+    stale: usize,
+    checkouts: AtomicUsize,
+}
+
+impl ConnectionPool<Db> for Counting {
+    type Connection = AsyncDbConnection;
+
+    async fn get(&self) -> Result<AsyncDbConnection, Box<dyn Error + Send + Sync>> {
+        let is_stale = self.checkouts.fetch_add(1, SeqCst) < self.stale;
+        let mut conn = connect().await;
+        if is_stale {
+            let own = id(&mut conn).await;
+            kill(own);
+            wait_until("the killed session to be gone", || !is_alive(own));
+        }
+        Ok(conn)
+    }
+
+    fn size(&self) -> usize {
+        SIZE
+    }
+}
+
+fn locks_with_stale(stale: usize) -> NamedLockPool<Counting, Db> {
+    NamedLockPool::builder(Counting { stale, checkouts: 0.into() }).max_hand_off_time(LONG).build()
+}
+
+/// The count includes what a task that the section has spawned checks out.
+async fn checkouts(locks: &NamedLockPool<Counting, Db>) -> usize {
+    yield_now().await;
+    locks.pool().checkouts.load(SeqCst)
+}
+
+#[tokio::test]
+async fn stale_connections_are_replaced_as_often_as_the_pool_has_connections() {
+    for stale in [0, SIZE, usize::MAX] {
+        let locks = locks_with_stale(stale);
+        let outcome = locks.with_named_lock(fresh("stale"), LONG, async |_| Ok::<_, NamedLockError>(())).await;
+        match outcome {
+            Err(NamedLockError::Broken { .. }) if stale > SIZE => {}
+            outcome => outcome.unwrap(),
+        }
+        assert_eq!(checkouts(&locks).await, stale.min(SIZE) + 1);
+    }
+}
+
+/// A second checkout would be for a `KILL`, which could hit the next section on that session.
+#[tokio::test]
+async fn a_lock_is_released_in_order_if_the_next_task_leaves_during_its_hand_off() {
+    let (name, locks) = (fresh("unclaimed"), locks_with_stale(0));
+    let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
+    let (mut guard, of_next) = (locks.acquire(&lock).await.unwrap(), locks.clone());
+    let mut next = Box::pin(async move { of_next.acquire(&lock).await });
+    assert!(polled(1, &mut next).await.is_none(), "it is in line");
+    guard.set_instrumentation(before_statement(1, "", || drop(next)));
+    guard.release().await.unwrap();
+    assert_free(&name);
+    assert_eq!(checkouts(&locks).await, 1);
+}

@@ -1,0 +1,85 @@
+//! What a `NamedLockPool` does with the connection of a task that is dropped while it waits on the server.
+
+use std::{
+    future::poll_fn,
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+use diesel_async::pooled_connection::deadpool::Pool;
+use diesel_named_lock::{NamedLockError, nonblocking::pool::NamedLockPool};
+use testkit::{
+    backend::{AsyncDbConnection, Db},
+    database::{Database, database},
+    nonblocking::{LONG, Manager, drop_once, polling::polled, until},
+    world::{connect, fresh, get_lock, hold_elsewhere, number, process_list},
+};
+use tokio::{
+    runtime::Handle,
+    task::yield_now,
+    time::{self, sleep},
+};
+
+/// How many closing sessions a pool may have beyond its size.
+const CLOSING: usize = 16;
+const SECOND: Duration = Duration::from_secs(1);
+
+type Locks = NamedLockPool<Pool<AsyncDbConnection>, Db>;
+
+fn locks_in(database: &Database) -> Locks {
+    NamedLockPool::new(Pool::builder(Manager::new(database.tcp_url())).max_size(CLOSING + 1).build().unwrap())
+}
+
+async fn pass(locks: &Locks, name: &str, timeout: Duration) -> Result<(), NamedLockError> {
+    locks.with_named_lock(name, timeout, async |_| Ok(())).await
+}
+
+fn waiting_sessions(database: &Database) -> usize {
+    let condition = format!("DB = '{}' AND STATE = 'User lock'", database.name);
+    let query = format!("SELECT COUNT(*) AS number FROM {} WHERE {condition}", process_list());
+    number(&mut connect(), &query).unwrap() as usize
+}
+
+#[tokio::test]
+async fn sixteen_give_their_slots_back_at_once_and_the_next_one_after_more_than_a_second() {
+    let (locks, _database) = loop {
+        let (database, mut elsewhere) = (database(), connect());
+        let (locks, names) = (locks_in(&database), [(); CLOSING + 1].map(|()| fresh("closing")));
+        names.iter().for_each(|name| assert_eq!(get_lock(&mut elsewhere, name, 0), Some(1)));
+        let mut waits = names.each_ref().map(|name| Box::pin(pass(&locks, name, LONG)));
+        let all = poll_fn(|cx| -> Poll<()> {
+            assert!(waits.iter_mut().all(|wait| wait.as_mut().poll(cx).is_pending()));
+            Poll::Pending
+        });
+        drop_once(all, "all of them to wait", || waiting_sessions(&database) == names.len()).await;
+        let start = Instant::now();
+        drop(waits);
+        // On a busy machine, the first session may no longer count as closing when the last one is dropped.
+        if start.elapsed() < SECOND {
+            break (locks, database);
+        }
+    };
+    time::pause();
+    sleep(SECOND).await;
+    assert_eq!(locks.pool().status().size, 1);
+    sleep(SECOND).await;
+    assert_eq!(locks.pool().status().size, 0);
+}
+
+#[tokio::test]
+async fn a_wait_is_kept_for_a_queued_task_and_ends_with_its_timeout() {
+    let (database, name) = (database(), fresh("kept"));
+    let (locks, _elsewhere) = (locks_in(&database), hold_elsewhere(&name));
+    let mut first = Box::pin(pass(&locks, &name, LONG));
+    drop_once(&mut first, "the first to wait", || waiting_sessions(&database) == 1).await;
+    time::pause();
+    let mut second = Box::pin(pass(&locks, &name, SECOND / 10));
+    assert!(polled(1, &mut second).await.is_none(), "it is in line");
+    drop(first);
+    yield_now().await;
+    assert_eq!(locks.pool().status().size, 1);
+    assert!(second.await.unwrap_err().is_timeout());
+    assert_eq!(locks.pool().status().size, 0);
+    time::resume();
+    until("no task to be left", || Handle::current().metrics().num_alive_tasks() == 0).await;
+}

@@ -1,0 +1,40 @@
+//! What an async section writes to the log.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use diesel::QueryResult;
+use diesel_named_lock::nonblocking::{NamedLock, pool::NamedLockPool};
+use log::Level::{self, Debug, Warn};
+use testkit::{
+    logged::logged,
+    nonblocking::{connect, deadpool_of},
+    world::{fresh, panic_on_purpose},
+};
+use tokio::runtime::Runtime;
+
+/// Returns the levels of what `work` logs, also if it panics.
+fn levels_of(work: impl AsyncFnOnce(NamedLock)) -> Vec<Level> {
+    let (runtime, lock) = (Runtime::new().unwrap(), NamedLock::new(fresh("log")).unwrap());
+    let entries = logged(|| drop(catch_unwind(AssertUnwindSafe(|| runtime.block_on(work(lock))))));
+    entries.iter().map(|entry| entry.level).collect()
+}
+
+#[test]
+fn the_acquire_and_the_release_are_logged_at_debug() {
+    let section = async |lock: NamedLock| lock.run(&mut connect().await, async |_| QueryResult::Ok(())).await.unwrap();
+    assert_eq!(levels_of(section), [Debug, Debug]);
+}
+
+#[test]
+fn a_cancellation_is_a_warning() {
+    assert_eq!(levels_of(async |lock| drop(lock.acquire(connect().await).await)), [Debug, Warn]);
+}
+
+#[test]
+fn a_panic_in_a_pool_is_a_release_and_no_cancellation() {
+    let section = async |lock: NamedLock| {
+        let locks = NamedLockPool::new(deadpool_of(1));
+        locks.run(&lock, async |_| -> QueryResult<()> { panic_on_purpose() }).await.unwrap();
+    };
+    assert_eq!(levels_of(section), [Debug, Debug]);
+}
