@@ -44,7 +44,14 @@ fn bad_options_are_refused_before_any_io() {
         };
         assert!(refused.to_string().contains(expected), "{bad:?}: {refused}");
         assert!(refused.to_string().contains(bad.name().as_str()), "{refused}");
-        assert_eq!(bad.status(&mut conn).unwrap_err().to_string(), refused.to_string());
+        for error in [
+            bad.status(&mut conn).unwrap_err(),
+            bad.given_up_keys(&mut conn).unwrap_err(),
+            bad.make_due(&mut conn).unwrap_err(),
+            bad.remove_keys_older_than(&mut conn, DAY).unwrap_err(),
+        ] {
+            assert_eq!(error.to_string(), refused.to_string());
+        }
     }
 }
 

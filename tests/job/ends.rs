@@ -13,10 +13,10 @@ use diesel::{
 };
 use diesel_named_lock::{
     NamedLockError,
-    job::{JobError, JobState, SingletonJob},
+    job::{JobError, JobOutcome, JobState, SingletonJob},
 };
 
-use testkit::world::*;
+use testkit::{failing::*, world::*};
 
 use crate::database::*;
 
@@ -221,4 +221,14 @@ fn an_error_that_can_not_tell_its_text_is_recorded_as_a_failure_and_comes_back()
         assert_ne!(recorded_error(&database, &job), "", "{expected}");
         assert_ne!(run(&job, &mut conn).unwrap(), RAN, "{expected}");
     }
+}
+
+#[test]
+fn under_a_hook_of_the_application_the_next_run_can_execute_a_cached_statement_that_has_failed() {
+    assert_no_hang(|| {
+        let (mut conn, job) = (connect(), job("failed_statement"));
+        conn.set_instrumentation(|_: InstrumentationEvent<'_>| {});
+        assert!(job.run(&mut conn, failing_query).is_err());
+        assert_eq!(job.run(&mut conn, same_query), Ok(JobOutcome::Ran(1.0)));
+    });
 }

@@ -179,3 +179,38 @@ fn a_failure_counts_once_although_its_statements_are_interrupted_after_their_eff
         }
     }
 }
+
+#[test]
+fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
+    let database = database_with_ledger();
+    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("silent").once_for(1));
+    proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
+    assert_eq!([(); 2].map(|()| run(&job, &mut conn).unwrap()), [RAN, NEVER_AGAIN]);
+    proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
+    job.make_due(&mut conn).unwrap();
+    assert_eq!(run(&job, &mut conn).unwrap(), RAN);
+}
+
+#[test]
+fn a_run_whose_commit_is_interrupted_beyond_the_bound_is_not_reported_as_run() {
+    let database = database_with_ledger();
+    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("uncommitted").once_for(1));
+    let outcome = job.run(&mut conn, |conn| {
+        proxy.interrupt(u32::MAX, "COMMIT AND");
+        Ok::<_, JobError>(conn.batch_execute("BEGIN")?)
+    });
+    assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{outcome:?}");
+}
+
+/// Otherwise each call would count the interval from its own time, and the job would wait for the clock to catch up.
+#[test]
+fn it_is_an_error_if_a_clock_that_was_set_back_can_not_be_recorded() {
+    let database = database_with_ledger();
+    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("set_back").at_most_every(HOUR));
+    set_clock(&mut conn, DAY);
+    ran(&job, &mut conn);
+    set_clock(&mut conn, HOUR);
+    proxy.interrupt(u32::MAX, "UPDATE named_lock_ledger");
+    let outcome = run(&job, &mut conn);
+    assert!(matches!(outcome, Err(JobError::Ledger { .. })), "{outcome:?}");
+}

@@ -1,10 +1,14 @@
 //! Many keys on several machines, with a lock for each key or one for all.
 
-use std::{sync::Mutex, thread, time::Duration};
+use std::{
+    sync::{Mutex, mpsc},
+    thread,
+    time::Duration,
+};
 
-use diesel::connection::SimpleConnection;
+use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob, read_ledger};
-use testkit::world::*;
+use testkit::{hooks::*, world::*};
 
 use crate::database::*;
 
@@ -72,6 +76,43 @@ fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
             assert_eq!((status.state, status.connection_id), (JobState::Running, holder.connection_id));
         });
         assert_eq!(run(&jobs[second], &mut database.connect()).unwrap(), NEVER_AGAIN);
+    }
+}
+
+/// It would otherwise wait for the job's lock, for ten seconds.
+#[test]
+fn a_key_that_runs_under_the_shared_lock_is_busy_without_a_wait() {
+    let (database, shared) = (database_with_ledger(), job("no_wait").once_for(1));
+    during(&shared, &database, || {
+        let mut conn = database.connect();
+        conn.set_instrumentation(before_each_statement(|sql| assert!(!sql.contains("GET_LOCK("), "{sql}")));
+        assert!(matches!(run(&shared.clone().lock_per_key(), &mut conn), Ok(JobOutcome::Busy(_))));
+    });
+}
+
+#[test]
+fn a_key_is_not_repeated_if_its_run_under_another_lock_ends_between_any_two_statements() {
+    let database = database_with_ledger();
+    for statement in 1.. {
+        let (shared, mut conn) = (job("ends").once_for(1), database.connect());
+        let ((started, has_started), (end, may_end)) = (mpsc::channel(), mpsc::channel::<()>());
+        let (own, mut other) = (shared.clone().lock_per_key(), database.connect());
+        let running = thread::spawn(move || {
+            own.run(&mut other, |_| {
+                started.send(()).unwrap();
+                Ok::<_, JobError>(may_end.recv())
+            })
+        });
+        has_started.recv().unwrap();
+        let (ended, has_ended) = mpsc::channel();
+        conn.set_instrumentation(before_statement(statement, "", move || {
+            drop(end);
+            ended.send(running.join().unwrap()).unwrap();
+        }));
+        assert_ne!(run(&shared, &mut conn).unwrap(), RAN, "the run ended before statement {statement}");
+        if has_ended.try_recv().is_err() {
+            break;
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, job::JobError};
-use testkit::{backend::DbConnection, proxy::Proxy, world::*};
+use log::Level;
+use testkit::{backend::DbConnection, logged::logged, proxy::Proxy, world::*};
 
 use crate::database::*;
 
@@ -65,4 +66,21 @@ fn a_closure_that_is_idle_for_too_long_is_told_of_the_limit_and_the_remedy() {
     let error = outcome.unwrap_err();
     assert!(["idle limit of 10s", "`run_kept_alive`"].iter().all(|part| error.to_string().contains(part)), "{error}");
     assert!(matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. })));
+}
+
+/// The closure's own error takes precedence, and only says that the connection is gone.
+#[test]
+fn the_log_names_the_idle_limit_if_the_next_statement_of_the_closure_fails() {
+    let (database, job) = (database_with_ledger(), job("idle_failed").once_per(DAY).idle_limit(IDLE_LIMIT));
+    let entries = logged(|| {
+        let outcome = job.run(&mut database.connect(), |conn| {
+            assert_free_soon(job.name().as_str());
+            conn.batch_execute("DO 0")
+        });
+        assert!(outcome.is_err());
+    });
+    assert!(
+        entries.iter().any(|entry| entry.level == Level::Warn && entry.text.contains("idle limit of")),
+        "{entries:?}"
+    );
 }

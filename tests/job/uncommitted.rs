@@ -141,6 +141,44 @@ fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
     }
 }
 
+/// The ledger is not found in the other database, so the rollback before the record of the failure is never sent.
+#[test]
+fn a_panic_that_can_not_be_recorded_leaves_nothing_uncommitted() {
+    let (database, job) = (database_with_ledger(), job("unrecorded").at_most_every(HOUR));
+    with_table(&database);
+    let mut conn = database.connect();
+    let panics = || {
+        job.run(&mut conn, |conn| -> Result<(), JobError> {
+            conn.batch_execute("BEGIN; INSERT INTO written VALUES (1); USE information_schema")?;
+            panic_on_purpose()
+        })
+    };
+    assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
+    conn.batch_execute("COMMIT").unwrap();
+    assert_eq!(written(&database), Some(0));
+}
+
+/// An open transaction would block the next migration of the ledger, and all jobs behind that.
+#[test]
+fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
+    let (database, job) = (database_with_ledger(), job("idle").once_for(1).lock_per_key());
+    let assert_none_is_open = |call: &str| {
+        let lock = "SET lock_wait_timeout = 1; LOCK TABLES named_lock_ledger WRITE; UNLOCK TABLES";
+        assert_eq!(database.connect().batch_execute(lock), Ok(()), "after {call}");
+    };
+    during(&job, &database, || {
+        let (mut conn, mut reader) =
+            (uncommitted(&database), database.connect_with_grants(&["SELECT ON named_lock_ledger"]));
+        assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
+        assert_none_is_open("a busy run");
+        assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 0);
+        assert_none_is_open("the removal of no key");
+        reader.batch_execute("SET autocommit = 0").unwrap();
+        assert!(matches!(job.make_due(&mut reader), Err(JobError::Ledger { .. })));
+        assert_none_is_open("a refused `make_due`");
+    });
+}
+
 /// What was written before is gone. On a server of its own, since all others wait for the backup, too.
 #[test]
 fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{Connection, connection::SimpleConnection, r2d2::PooledConnection};
+use diesel::{Connection, ConnectionError, connection::SimpleConnection, r2d2::PooledConnection};
 use diesel_named_lock::{
     NamedLockError,
     leadership::{CampaignError, LeaderElection, Leadership},
@@ -84,8 +84,11 @@ fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     let step_down = leader.step_down();
     thread::scope(|scope| {
         let waits = scope.spawn(|| leader.stepped_down(SOON));
+        assert!(!leader.stepped_down(Duration::from_millis(20)));
+        let start = Instant::now();
         step_down.request();
         assert!(waits.join().unwrap());
+        assert_soon_after(start);
     });
     assert!(!leader.is_leader() && leader.stepped_down(Duration::ZERO));
     assert_eq!(holder(&name), Some(leader.connection_id().get()));
@@ -109,6 +112,33 @@ fn a_campaign_continues_while_there_is_no_connection() {
         with_connections(&name, || DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")));
     let refused = nowhere.campaign(Duration::from_millis(100)).unwrap_err();
     assert!(matches!(refused, CampaignError::NoConnection(_)), "{refused:?}");
+}
+
+#[test]
+fn a_campaign_pauses_between_its_attempts_but_no_longer_than_it_may() {
+    let attempts = Arc::new(AtomicU32::new(0));
+    let counted = attempts.clone();
+    let election = with_connections(&fresh("pauses"), move || match counted.fetch_add(1, Ordering::Relaxed) {
+        ..FAILED_ATTEMPTS => Err(ConnectionError::BadConnection("refused".into())),
+        _ => Ok(connect()),
+    });
+    server();
+    election.campaign(Duration::from_millis(100)).unwrap_err();
+    assert!(attempts.load(Ordering::Relaxed) < 10, "{attempts:?}");
+    election.longest_pause(Duration::from_millis(1)).campaign(SOON).unwrap().resign().unwrap();
+}
+
+#[test]
+fn a_candidate_that_loses_the_lock_while_it_waits_for_the_old_leader_campaigns_again() {
+    let (name, (tell, told)) = (fresh("killed_early"), mpsc::channel());
+    let election = telling(server().url(), &name, move |session| tell.send(session).unwrap());
+    let election = election.idle_limit(Duration::from_secs(6)).wait_for_old_leader();
+    let leader = thread::spawn(move || election.campaign(PATIENCE).unwrap());
+    let (first, mut observer) = (told.recv().unwrap(), connect());
+    let is_idle = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {first} AND TIME > 0", process_list());
+    wait_until("the pause between two pings", || holder(&name).is_some() && number(&mut observer, &is_idle) == Some(1));
+    kill(first);
+    assert_ne!(leader.join().unwrap().connection_id().get(), first);
 }
 
 #[test]
@@ -172,8 +202,14 @@ fn a_campaign_ends_with_its_time() {
     let (name, timeout) = (fresh("in_time"), Duration::from_millis(300));
     let leader = elected(&name);
     let start = Instant::now();
-    assert!(candidate(&name).campaign(timeout).unwrap_err().is_timeout());
-    assert!(start.elapsed() >= timeout, "{:?}", start.elapsed());
+    // The time for connecting counts, too.
+    let slowly = move || {
+        thread::sleep(timeout / 2);
+        Ok(connect())
+    };
+    let refused = with_connections(&name, slowly).campaign(timeout).unwrap_err();
+    let CampaignError::Lock(NamedLockError::Timeout { waited, .. }) = refused else { panic!("{refused:?}") };
+    assert!(timeout <= waited && waited <= start.elapsed(), "{waited:?} of {:?}", start.elapsed());
     assert_soon_after(start);
     assert!(leader.is_leader());
 }

@@ -19,6 +19,9 @@ pub const LIMIT_IF_KILLED: Duration = Duration::from_secs(15);
 /// For a leader that becomes unreachable.
 pub const SHORT_LIMIT: Duration = Duration::from_secs(5);
 
+/// With the default pauses, so many failed attempts take far longer than `SOON`.
+pub const FAILED_ATTEMPTS: u32 = 50;
+
 pub fn candidate(name: &str) -> Candidate {
     candidate_at(server().url(), name)
 }

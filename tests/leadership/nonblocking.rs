@@ -1,21 +1,29 @@
 //! Leaders among tasks.
 
-use std::{sync::Mutex, time::Duration};
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use diesel::ConnectionResult;
 use diesel_named_lock::{
     NamedLockError,
     nonblocking::leadership::{CampaignError, LeaderElection},
 };
+use log::Level;
 use testkit::{
     backend::AsyncDbConnection,
+    logged::logged,
     nonblocking::{connect, id, until},
     round_trips::last_statement,
-    world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server},
+    world::{SOON, assert_free, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server, wait_until},
 };
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{runtime::Runtime, sync::mpsc, time::timeout};
 
-use crate::fixture::{LIMIT, LIMIT_IF_KILLED};
+use crate::fixture::{FAILED_ATTEMPTS, LIMIT, LIMIT_IF_KILLED};
 
 fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
     // The server starts here, because a campaign limits the time for connecting.
@@ -93,6 +101,7 @@ async fn a_leader_that_is_asked_to_steps_down_and_holds_the_lock_until_it_resign
         let step_down = leadership.step_down();
         tokio::spawn(async move { step_down.request() });
         timeout(SOON, leadership.stepped_down()).await.expect("it steps down when asked");
+        timeout(SOON, leadership.stepped_down()).await.expect("an earlier request counts, too");
         !leadership.is_leader() && holder(leadership.name().as_str()).is_some()
     });
     let led = led.await.unwrap();
@@ -131,4 +140,33 @@ async fn a_campaign_that_is_dropped_leaves_the_line() {
     campaign.abort();
     until("it to leave the line", || !is_alive(id)).await;
     assert_eq!(holder(&name), Some(elsewhere.id));
+}
+
+#[tokio::test]
+async fn a_campaign_pauses_no_longer_than_it_may() {
+    let attempts = AtomicU32::new(0);
+    let election = LeaderElection::new(fresh("pauses"), move || {
+        let is_refused = attempts.fetch_add(1, Ordering::Relaxed) < FAILED_ATTEMPTS;
+        async move { if is_refused { Err("refused") } else { Ok(connect().await) } }
+    });
+    server();
+    election.unwrap().longest_pause(Duration::from_millis(1)).campaign(SOON).await.unwrap().resign().await.unwrap();
+}
+
+#[test]
+fn a_leader_that_continues_after_a_loss_is_logged_whether_it_resigns_or_is_dropped() {
+    let runtime = Runtime::new().unwrap();
+    let [resigns, is_dropped] = [(); 2].map(|()| {
+        let leadership =
+            runtime.block_on(candidate(&fresh("went_on")).idle_limit(LIMIT_IF_KILLED).campaign(SOON)).unwrap();
+        kill(leadership.connection_id().get());
+        leadership
+    });
+    wait_until("both to step down", || !resigns.is_leader() && !is_dropped.is_leader());
+    for entries in [logged(|| drop(runtime.block_on(resigns.resign()))), logged(|| drop(is_dropped))] {
+        assert!(
+            entries.iter().any(|entry| entry.level == Level::Warn && entry.keys.contains(&"lost_for".into())),
+            "{entries:?}"
+        );
+    }
 }

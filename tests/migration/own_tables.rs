@@ -90,9 +90,36 @@ mod galera {
         atomic::{AtomicU32, Ordering::SeqCst},
     };
 
-    use testkit::clusters::{connect_to, galera::Cluster, side_by_side};
+    use diesel_named_lock::migration::MigrationError;
+    use testkit::{
+        clusters::{
+            connect_to,
+            galera::{Cluster, first_node},
+            side_by_side,
+        },
+        hooks::before_statement,
+        interrupting::InterruptingProxy,
+    };
 
     use super::*;
+
+    /// Another node's DDL aborts a transaction at any statement, also at Diesel's `ROLLBACK`.
+    #[test]
+    fn only_the_migrations_of_the_crate_are_retried_after_an_abort() {
+        if is_mysql() {
+            return skip("MariaDB");
+        }
+        let node = first_node();
+        let aborted_once = || {
+            let proxy = InterruptingProxy::to(node.tcp_url());
+            let mut conn = DbConnection::establish(proxy.url()).unwrap();
+            conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(2, "")));
+            conn
+        };
+        assert_eq!(aborted_once().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 4);
+        let failed = aborted_once().run_pending_migrations_locked(source(&migrations(&[("1_one", "DO 0", "")])), SOON);
+        assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
+    }
 
     #[test]
     fn two_nodes_create_the_tables_at_the_same_time() {

@@ -88,3 +88,15 @@ fn a_process_with_nothing_pending_does_not_wait_for_the_migration_of_another() {
     let pending = conn.run_pending_migrations_locked(MIGRATIONS, Duration::ZERO);
     assert!(matches!(pending, Err(MigrationError::Lock(NamedLockError::Timeout { .. }))), "{pending:?}");
 }
+
+#[test]
+fn a_process_with_nothing_pending_is_refused_inside_a_transaction_and_does_not_commit_it() {
+    let (database, ours) = (database(), three_tables());
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(source(&ours), SOON).unwrap();
+    begin(&mut conn).unwrap();
+    conn.batch_execute("INSERT INTO one VALUES (1)").unwrap();
+    let refused = conn.run_pending_migrations_locked(source(&ours), SOON);
+    assert!(matches!(refused, Err(MigrationError::Lock(NamedLockError::OpenTransaction { .. }))), "{refused:?}");
+    assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(0));
+}
