@@ -1,6 +1,9 @@
 //! Getting rid of a holder.
 
-use std::sync::mpsc::channel;
+use std::{
+    sync::mpsc::channel,
+    time::{Duration, Instant},
+};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -8,7 +11,13 @@ use diesel_named_lock::{
     operator::{OperatorError, break_lock, kill_holder},
 };
 
-use testkit::world::*;
+use testkit::{
+    backend::DbConnection,
+    hooks::before_statement,
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    round_trips::session_status,
+    world::*,
+};
 
 use crate::fixture::*;
 
@@ -117,4 +126,43 @@ fn a_lock_of_ones_own_is_refused() {
     }
     assert_eq!(holder(name.as_str()), Some(own));
     conn.transaction(|conn| diesel::sql_query("SELECT 1").execute(conn)).expect("a working connection");
+}
+
+#[test]
+fn a_holder_that_is_slow_to_die_is_awaited_for_ten_seconds() {
+    let (name, proxy) = (scoped("slow").0, InterruptingProxy::to(server().tcp_url()));
+    let (_elsewhere, start) = (hold_elsewhere(name.as_str()), Instant::now());
+    proxy.interrupt_silently(u32::MAX, "KILL");
+    let error = break_lock(&mut DbConnection::establish(proxy.url()).unwrap(), &name).unwrap_err();
+    assert!(error.to_string().contains("still holds") && start.elapsed() > Duration::from_secs(9), "{error}");
+}
+
+/// Each `KILL` has a text of its own, and the server has a limit for prepared statements.
+#[test]
+fn breaking_locks_leaves_no_statements_prepared() {
+    let mut conn = operator();
+    let [first, second] = [(); 2].map(|()| {
+        let name = scoped("prepared").0;
+        let elsewhere = hold_elsewhere(name.as_str());
+        assert!(kill_holder(&mut conn, &name, elsewhere.id.into()).unwrap());
+        session_status(&mut conn, "Com_stmt_prepare") - session_status(&mut conn, "Com_stmt_close")
+    });
+    assert_eq!(first, second);
+}
+
+/// After a `KILL` has failed, the next one is sent with the setting that a Galera node without its majority needs.
+#[test]
+fn a_session_keeps_no_dirty_reads_after_a_kill() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    for interrupts in [0, ATTEMPTS] {
+        let (name, proxy) = (scoped("dirty").0, InterruptingProxy::to(server().tcp_url()));
+        let (elsewhere, mut conn) = (hold_elsewhere(name.as_str()), DbConnection::establish(proxy.url()).unwrap());
+        proxy.interrupt(1, "KILL");
+        conn.set_instrumentation(before_statement(2, "KILL", move || proxy.interrupt(interrupts, "wsrep_dirty_reads")));
+        let _ = kill_holder(&mut conn, &name, elsewhere.id.into());
+        let setting = diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT @@wsrep_dirty_reads").get_result(&mut conn);
+        assert_eq!(setting.ok(), (interrupts == 0).then_some(false), "it is restored, or the session is killed");
+    }
 }

@@ -1,5 +1,7 @@
 //! An account without the privilege is told which one it lacks, and the `GRANT` that is said gives it.
 
+use std::time::{Duration, Instant};
+
 use diesel::connection::{Connection, InstrumentationEvent, SimpleConnection};
 use diesel_named_lock::operator::{OperatorError, break_lock, named_locks};
 
@@ -52,7 +54,12 @@ fn without_its_privilege_a_lock_is_not_broken_and_the_error_has_the_grant() {
     get_lock(&mut holding, name.as_str(), 0);
     let own = id(&mut holding);
 
-    let grant = grant_of(break_lock(&mut conn, &name));
+    let mut grant = String::new();
+    wait_until("a refusal that takes less than the wait for a session that is slow to die", || {
+        let start = Instant::now();
+        grant = grant_of(break_lock(&mut conn, &name));
+        start.elapsed() < Duration::from_secs(9)
+    });
     assert_eq!(holder(name.as_str()), Some(own));
     operator().batch_execute(&grant).unwrap_or_else(|error| panic!("{grant}: {error}"));
     let ended = break_lock(&mut reconnect_as(&account), &name).unwrap();

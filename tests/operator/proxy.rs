@@ -3,7 +3,7 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::{Shutdown, TcpListener, TcpStream},
     thread,
 };
 
@@ -12,8 +12,9 @@ use diesel::{
     prelude::*,
 };
 use diesel_named_lock::{
-    NamedLockExt, fence,
+    NamedLockError, NamedLockExt, fence,
     operator::{Severity, Topic, server_report},
+    permits::Permits,
 };
 use test_server::Server;
 use testkit::{
@@ -30,8 +31,8 @@ const COM_STMT_PREPARE: u8 = 0x16;
 /// What a server's packet begins with when the client is in.
 const OK: u8 = 0x00;
 
-/// Connects through such a proxy, which ends with its client. `route` says whether a statement goes to the second
-/// session.
+/// Connects through such a proxy, which ends with its client or its first session. `route` says whether a statement
+/// goes to the second session.
 fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> DbConnection {
     let [first, second] =
         servers.map(|server| url::Url::parse(server.tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0]);
@@ -41,9 +42,14 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
         let mut client = listener.accept()?.0;
         let mut sessions = [TcpStream::connect(first)?, TcpStream::connect(second)?];
         log_in(&mut client, &mut sessions)?;
-        for session in &sessions {
+        for (index, session) in sessions.iter().enumerate() {
             let (mut from, mut to) = (session.try_clone()?, client.try_clone()?);
-            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let _ = io::copy(&mut from, &mut to);
+                if index == 0 {
+                    let _ = to.shutdown(Shutdown::Both);
+                }
+            });
         }
         let mut turn = 0;
         loop {
@@ -99,6 +105,14 @@ fn a_proxy_that_hands_out_sessions_by_the_statement_is_a_danger() {
     let mut conn = connect_through([server(); 2], move |_| turns.next().unwrap());
     let report = server_report(&mut conn).unwrap();
     assert_found(&report, Topic::Proxy, Severity::Danger, "several sessions");
+}
+
+#[test]
+fn a_permit_that_a_proxy_acquires_in_another_session_does_not_stay_held() {
+    let (name, mut conn) = (fresh("elsewhere"), connect_through([server(); 2], |sql| sql.contains("SLEEP(")));
+    let refused = Permits::new(&name, 2).unwrap().permits(2).unwrap().run(&mut conn, |_| Ok::<_, NamedLockError>(()));
+    assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
+    ["1", "2", "wait"].iter().for_each(|slot| assert_free_soon(&format!("{name}:permit#{slot}")));
 }
 
 mod clusters {

@@ -3,7 +3,11 @@
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
 
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{
+    backend::DbConnection,
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    world::*,
+};
 
 use crate::fixture::*;
 
@@ -60,4 +64,19 @@ fn an_interrupted_statement_costs_a_section_its_permit_at_most() {
     interrupt_each(&lock.exclusive(), &["GET_LOCK("], is_interrupted);
     interrupt_each(&lock.exclusive(), &["RELEASE_LOCK("], Outcome::is_ok);
     assert_all_free(&name, 2);
+}
+
+#[test]
+fn a_session_that_can_not_be_asked_which_slots_it_holds_is_killed() {
+    let name = fresh("unasked");
+    let lock = SharedLock::new(&*name).unwrap();
+    // An inner reader looks for the slot of the outer one, and a writer checks that it is no upgrade.
+    for (inner, sql) in [(lock.shared().reentrant(), "FIELD(?"), (lock.exclusive(), "<=> CONNECTION_ID())")] {
+        let proxy = InterruptingProxy::to(server().tcp_url());
+        let mut outer = lock.shared().acquire(DbConnection::establish(proxy.url()).unwrap()).unwrap();
+        proxy.interrupt(ATTEMPTS, sql);
+        let refused = inner.run(&mut *outer, |_| Outcome::Ok(()));
+        assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{sql}: {refused:?}");
+        wait_until("the session to be gone", || !is_alive(outer.connection_id().get()));
+    }
 }

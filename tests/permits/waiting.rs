@@ -10,7 +10,7 @@ use diesel::connection::{Connection, InstrumentationEvent, SimpleConnection};
 use diesel_named_lock::NamedLockError;
 use log::Level;
 
-use testkit::{logged::logged, world::*};
+use testkit::{backend::DbConnection, hooks::before_statement, logged::logged, world::*};
 
 use crate::fixture::*;
 
@@ -144,19 +144,13 @@ fn the_execution_time_limit_of_a_session_of_mysql_shortens_no_wait() {
         return skip("MySQL");
     }
     let name = fresh("limited");
-    let holding = hold(permits(&name, 1).permit());
-    let mut conn = connect();
-    // The limit applies to each statement of the wait and to the release, which may stall on a busy machine.
-    conn.batch_execute("SET max_execution_time = 5000").unwrap();
-    let permit = permits(&name, 1).permit();
-    for timeout in [5400, 6000].map(Duration::from_millis) {
-        match permit.clone().timeout(timeout).run(&mut conn, |_| Outcome::Ok(())) {
-            Err(NamedLockError::Timeout { waited, .. }) => assert!(waited >= timeout, "{waited:?} of {timeout:?}"),
-            other => panic!("{other:?}"),
-        }
-    }
-    holding.end().unwrap();
-    permit.run(&mut conn, |_| Outcome::Ok(())).unwrap();
+    let (holding, mut conn) = (hold(permits(&name, 1).permit()), connect());
+    // The last of these polls take far longer than the limit.
+    conn.set_instrumentation(before_statement(15, "SLEEP(", move || holding.end().unwrap()));
+    conn.batch_execute("SET max_execution_time = 1").unwrap();
+    // The limit would apply to the release, so the closure lifts it.
+    let lift = |conn: &mut DbConnection| conn.batch_execute("SET max_execution_time = 0");
+    permits(&name, 1).permit().timeout(LONG).run(&mut conn, lift).unwrap();
 }
 
 /// The larger number is the bound of both.

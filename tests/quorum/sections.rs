@@ -20,6 +20,8 @@ use diesel_named_lock::{
 use testkit::{
     backend::DbConnection,
     failing::*,
+    hooks::before_each_statement,
+    interrupting::{ATTEMPTS, InterruptingProxy},
     world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, panic_on_purpose, release_lock, wait_until},
 };
 
@@ -103,6 +105,43 @@ fn a_timeout_says_who_holds_the_lock_on_each_node() {
     }
     held.release().unwrap();
     assert_free(servers(), &name);
+}
+
+#[test]
+fn a_section_without_a_majority_releases_the_first_node_at_its_timeout_or_waits_for_the_next() {
+    let (quorum, name) = (quorum(), fresh("minority"));
+    let [mut second, _third] = [1, 2].map(|node| {
+        let mut conn = connect_to(&servers()[node]);
+        assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
+        conn
+    });
+    assert_eq!(quorum.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), None);
+    assert_eq!(holders(servers(), &name)[0], None);
+    thread::scope(|scope| {
+        let section = scope.spawn(|| quorum.acquire(&lock(&name)).unwrap().nodes() == ["a", "b"]);
+        let waits = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+        wait_until("the wait on the second node", || number(&mut second, &waits) > Some(0));
+        release_lock(&mut second, &name);
+        assert!(section.join().unwrap());
+    });
+    wait_until("both to be free", || holders(servers(), &name)[..2] == [None; 2]);
+}
+
+/// Its pool would otherwise get it back with shortened timeouts, or with the lock.
+#[test]
+fn a_session_is_killed_if_its_timeouts_its_acquire_or_its_release_fail() {
+    for (times, sql) in [(ATTEMPTS, "SET SESSION wait_timeout"), (1, "GET_LOCK("), (1 + ATTEMPTS, "RELEASE_LOCK(")] {
+        let (name, proxy) = (fresh("interrupted"), InterruptingProxy::to(servers()[2].tcp_url()));
+        let [a, b, _] = urls(servers());
+        let pools = [a, b, proxy.url()].map(pool_to);
+        let session = id(&mut pools[2].get().unwrap());
+        proxy.interrupt(times, sql);
+        let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+        quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("two of three");
+        let is_there = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {session}", process_list());
+        wait_until("the session to be gone", || number(&mut connect_to(&servers()[2]), &is_there) == Some(0));
+        assert_free(servers(), &name);
+    }
 }
 
 #[test]
@@ -326,6 +365,12 @@ fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
         let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
         let quorum = nodes_of(&urls.map(pool)).answer_within(PATIENCE).build().unwrap();
         assert!(quorum.run(&unheld_lock(), failing_query).is_err());
+        assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
+        let under_own_hook = quorum.run(&unheld_lock(), |conn| {
+            conn.set_instrumentation(before_each_statement(|_| ()));
+            failing_query(conn)
+        });
+        assert!(under_own_hook.is_err());
         assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
     });
 }
