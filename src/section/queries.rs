@@ -116,14 +116,20 @@ pub(crate) async fn is_writable<D: Driver<C>, C>(
     is_required: &AtomicBool,
     was_checked: bool,
 ) -> QueryResult<bool> {
-    let mut is_writable = !was_checked || !query_with_retry::<D, C, _>(conn, &IsReadOnly::<false>).await?;
-    if is_writable && !(was_checked && is_required.load(Ordering::Relaxed)) {
-        is_writable = !query_with_retry::<D, C, _>(conn, &IsReadOnly::<true>).await?;
-    }
-    if is_required.fetch_or(is_writable, Ordering::Relaxed) && !is_writable {
+    let (cheap, full) = (&IsReadOnly::<false>, &IsReadOnly::<true>);
+    let is_read_only = if !was_checked {
+        query_with_retry::<D, C, _>(conn, full).await?
+    } else if is_required.load(Ordering::Relaxed) {
+        query_with_retry::<D, C, _>(conn, cheap).await?
+    } else {
+        query_with_retry::<D, C, _>(conn, cheap).await? || query_with_retry::<D, C, _>(conn, full).await?
+    };
+    if !is_read_only {
+        is_required.store(true, Ordering::Relaxed);
+    } else if is_required.load(Ordering::Relaxed) {
         return Err(Error::QueryBuilderError("the server is read-only".into()));
     }
-    Ok(is_writable)
+    Ok(!is_read_only)
 }
 
 /// Returns how long the server lets this session be idle.

@@ -7,7 +7,7 @@ use crate::{
     driver::{
         Driver,
         out_of_sync::OutOfSync,
-        retry::{DEADLOCK, Failed},
+        retry::{DEADLOCK, Failed, QUERY_INTERRUPTED},
     },
     error::NamedLockError,
     name::LockName,
@@ -112,15 +112,17 @@ async fn wait_by_hint<D: Driver<C>, C>(
     })
 }
 
+const MARIADB_TIME_LIMIT: i32 = 1969;
 pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
+const MYSQL_NAMED_LOCK_DEADLOCK: i32 = 3058;
 
 /// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be queried.
 pub(super) fn explain(name: &LockName, deadline: Deadline, Failed { number, error: source }: Failed) -> NamedLockError {
     let name = name.clone();
     match number {
         _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source },
-        Some(DEADLOCK | 3058) => NamedLockError::Deadlock { name, source: Some(source) },
-        Some(1317 | 1969 | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
+        Some(DEADLOCK | MYSQL_NAMED_LOCK_DEADLOCK) => NamedLockError::Deadlock { name, source: Some(source) },
+        Some(QUERY_INTERRUPTED | MARIADB_TIME_LIMIT | MYSQL_TIME_LIMIT | NOT_RECORDED) | None => {
             NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) }
         }
         Some(_) => NamedLockError::Refused { name, source },
