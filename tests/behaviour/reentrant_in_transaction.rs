@@ -95,10 +95,11 @@ fn what_an_inner_section_left_open_is_never_committed_although_its_rollback_is_i
                 proxy.interrupt(savepoints, "ROLLBACK TO");
                 (0..savepoints).try_for_each(|_| begin(conn).map(|()| sell(conn, 1))?)
             });
-            assert!(left_open.is_err());
+            assert!(matches!(left_open, Err(NamedLockError::Lost { .. })), "{left_open:?}");
             Outcome::Ok(())
         });
         assert_eq!(committed(&database), [0; 0], "{outcome:?}");
+        assert!(outcome.is_err());
         assert_free_soon(lock.names()[0].as_str());
     }
 }
