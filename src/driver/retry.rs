@@ -23,7 +23,6 @@ const NO_SUCH_TABLE: i32 = 1146;
 #[cfg(feature = "quorum")]
 pub(crate) const UNKNOWN_VARIABLE: i32 = 1193;
 pub(crate) const DEADLOCK: i32 = 1213;
-pub(crate) const NO_SUCH_SAVEPOINT: i32 = 1305;
 pub(crate) const QUERY_INTERRUPTED: i32 = 1317;
 const CONFLICT_IN_GROUP: i32 = 3101;
 /// A write was refused because of `read_only`, `super_read_only` or `innodb_read_only`.

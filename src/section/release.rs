@@ -15,11 +15,7 @@ use super::{
     queries::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
 };
 use crate::{
-    driver::{
-        Driver,
-        out_of_sync::OutOfSync,
-        retry::{NO_SUCH_SAVEPOINT, error_number, query_with_retry},
-    },
+    driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
     error::NamedLockError,
     name::LockName,
     session::ConnectionId,
@@ -82,7 +78,7 @@ impl Hold {
             return Ok(None);
         }
         let rolled_back = match self.other_session::<D, C>(conn).await {
-            Ok(None) if matches!(depth, Ok(1..)) => roll_back_to::<D, C>(conn, self.outer_depth).await.map(|()| true),
+            Ok(None) if matches!(depth, Ok(1..)) => self.roll_back_known::<D, C>(conn).await.map(|()| true),
             Ok(None) => self.roll_back_unknown::<D, C>(conn).await,
             Ok(other) => return Ok(other),
             Err(source) => Err(source),
@@ -100,16 +96,43 @@ impl Hold {
         }
     }
 
+    /// Rolls back what is open beyond `outer_depth`, through Diesel, as long as the depth falls.
+    async fn roll_back_known<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
+        loop {
+            let depth = D::depth(conn)?;
+            if depth <= self.outer_depth {
+                return Ok(());
+            }
+            let Err(error) = D::roll_back_innermost(conn).await else { continue };
+            let is_forgotten = D::depth(conn).is_ok_and(|left| left < depth);
+            if self.outer_depth > 0 {
+                // Diesel forgets a savepoint after any error. Unless the transaction has ended, as after DDL, the outer
+                // section would commit what was written since that savepoint.
+                if !is_forgotten || self.is_in_transaction::<D, C>(conn).await? {
+                    return Err(error);
+                }
+            } else if !is_forgotten {
+                // Diesel does not try its `ROLLBACK` again.
+                roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
+                D::set_no_transaction(conn);
+            }
+        }
+    }
+
     /// Diesel does not know whether a transaction is open: raw SQL may have begun one, a `ROLLBACK` in the closure
     /// failed, or something else has marked the connection broken. The mark stays. Returns whether a transaction was
     /// open.
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
-        let told = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
-        let is_open = is_in_transaction::<D, C>(conn, told).await?;
+        let is_open = self.is_in_transaction::<D, C>(conn).await?;
         if is_open {
             roll_back_plainly::<D, C>(conn).await?;
         }
         Ok(is_open)
+    }
+
+    async fn is_in_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
+        let told = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
+        is_in_transaction::<D, C>(conn, told).await
     }
 
     pub(super) async fn release_one<D: Driver<C>, C>(
@@ -269,28 +292,5 @@ where
         Err(error) if OutOfSync::is(&error) => (Err(error), None),
         Err(error) => (query_with_retry::<D, C, _>(conn, release).await, Some(error)),
         response => (response, None),
-    }
-}
-
-/// Rolls back what is open beyond `outer_depth`, through Diesel, as long as the depth falls.
-async fn roll_back_to<D: Driver<C>, C>(conn: &mut C, outer_depth: u32) -> QueryResult<()> {
-    loop {
-        let depth = D::depth(conn)?;
-        if depth <= outer_depth {
-            return Ok(());
-        }
-        let Err(error) = D::roll_back_innermost(conn).await else { continue };
-        let is_forgotten = D::depth(conn).is_ok_and(|left| left < depth);
-        if outer_depth > 0 {
-            // Diesel forgets a savepoint after any error. Unless it is really gone, as after DDL, the outer section
-            // would commit what was written since.
-            if !is_forgotten || error_number::<D, C>(conn, &error).await != Some(NO_SUCH_SAVEPOINT) {
-                return Err(error);
-            }
-        } else if !is_forgotten {
-            // Diesel does not try its `ROLLBACK` again.
-            roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
-            D::set_no_transaction(conn);
-        }
     }
 }

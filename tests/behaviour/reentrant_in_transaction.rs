@@ -75,6 +75,8 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
 fn an_inner_savepoint_that_is_gone_does_not_cost_the_session() {
     let (database, lock) = shop();
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
+        // Not even if the session keeps no record of its errors.
+        conn.batch_execute("SET max_error_count = 0")?;
         // A change of a table commits, which ends all savepoints.
         let left_open =
             lock.run(conn, |conn| Outcome::Ok(begin(conn).and_then(|()| conn.batch_execute("TRUNCATE sales"))?));
