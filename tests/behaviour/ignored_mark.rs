@@ -7,10 +7,11 @@ use std::{
 
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLockPool};
-use testkit::{ignoring::*, interrupting::InterruptingProxy, world::*};
-
-/// How often the crate tries a statement.
-const ATTEMPTS: u32 = 20;
+use testkit::{
+    ignoring::*,
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    world::*,
+};
 
 #[test]
 fn after_an_idle_limit_that_could_not_be_set() {

@@ -5,7 +5,12 @@ use std::{mem, thread, time::Duration};
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
-use testkit::{backend::DbConnection, hooks::before_statement, interrupting::InterruptingProxy, world::*};
+use testkit::{
+    backend::DbConnection,
+    hooks::before_statement,
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    world::*,
+};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
@@ -272,7 +277,7 @@ fn an_inner_section_whose_query_never_succeeds_costs_the_connection_and_the_oute
 /// After every attempt at a release.
 #[test]
 fn a_session_that_has_to_be_killed_is_killed_however_often_that_is_interrupted() {
-    const RELEASES: u32 = 21;
+    const RELEASES: u32 = 1 + ATTEMPTS;
 
     for times in TIMES {
         let interrupted = Interrupted::new(times);
