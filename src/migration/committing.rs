@@ -38,8 +38,9 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
             let outcome = step(self);
             let Some(pause) = pauses.next().filter(|_| outcome.is_err() && self.is_galera) else { return outcome };
             cache::clear(self.conn);
-            // The abort may have been reported to Diesel's `ROLLBACK`, which Diesel does not retry.
-            if status::depth(self.conn).is_err() && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
+            // The abort may have been reported to Diesel's `ROLLBACK`, which Diesel does not retry, or to its `COMMIT`,
+            // after which only Diesel 2.3.14 and newer roll back.
+            if !status::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
                 status::set_no_transaction(self.conn);
             }
             thread::sleep(pause);

@@ -25,6 +25,7 @@ mod names;
 mod pitfalls_of_peers;
 mod prepared_transactions;
 mod reentrant_in_transaction;
+mod refused_commits;
 mod session_settings;
 mod several;
 mod several_at_once;

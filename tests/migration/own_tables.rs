@@ -6,7 +6,15 @@ use diesel_named_lock::{
     migration::{MIGRATIONS, MigrationExt},
     operator::{Topic, server_report},
 };
-use testkit::{backend::DbConnection, formats::*, world::*};
+use test_server::galera_library;
+use testkit::{
+    backend::DbConnection,
+    clusters::{connect_to, galera::first_node},
+    formats::*,
+    hooks::before_statement,
+    interrupting::InterruptingProxy,
+    world::*,
+};
 
 use crate::fixture::*;
 
@@ -84,6 +92,27 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
     }
 }
 
+/// Diesel before 2.3.14 still counts the transaction as open. The test is outside `galera`, which the runs on the oldest
+/// dependencies leave out.
+#[test]
+fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
+    if is_mysql() {
+        return skip("MariaDB");
+    } else if galera_library().is_err() {
+        return skip_without("Galera");
+    }
+    let node = first_node();
+    for autocommit in [0, 1] {
+        let proxy = InterruptingProxy::to(node.tcp_url());
+        let (mut conn, name) = (DbConnection::establish(proxy.url()).unwrap(), fresh("refused"));
+        conn.batch_execute(&format!("CREATE DATABASE {name}; USE {name}; SET autocommit = {autocommit}")).unwrap();
+        conn.set_instrumentation(before_statement(1, "INSERT INTO `__diesel", move || proxy.interrupt(1, "COMMIT")));
+        assert_eq!(conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap().len(), 4);
+        let recorded = format!("SELECT COUNT(*) AS number FROM {name}.__diesel_schema_migrations");
+        assert_eq!(number(&mut connect_to(&node), &recorded), Some(4));
+    }
+}
+
 mod galera {
     use std::sync::{
         Barrier,
@@ -91,15 +120,7 @@ mod galera {
     };
 
     use diesel_named_lock::migration::MigrationError;
-    use testkit::{
-        clusters::{
-            connect_to,
-            galera::{Cluster, first_node},
-            side_by_side,
-        },
-        hooks::before_statement,
-        interrupting::InterruptingProxy,
-    };
+    use testkit::clusters::{galera::Cluster, side_by_side};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! A transaction whose rollback may be interrupted.
 
-use diesel::result::Error;
+use diesel::{connection::TransactionManager, result::Error};
 
 use crate::{
     driver::{
@@ -39,6 +39,11 @@ where
     };
     let outcome =
         if is_prepared && is_outermost { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
+    // Diesel still counts a savepoint whose release was refused, and before 2.3.14 also a refused `COMMIT`. The next
+    // transaction would become a savepoint. Each rollback lowers the depth, or marks the connection broken.
+    while is_outermost && outcome.is_err() && matches!(status::depth(conn), Ok(1..)) {
+        let _ = C::TransactionManager::rollback_transaction(conn);
+    }
     // After the closure, only a `ROLLBACK` can have done this.
     let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
     if failed_to_roll_back && ready(roll_back_plainly::<Blocking, C>(conn)).is_ok() {

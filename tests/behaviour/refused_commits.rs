@@ -1,0 +1,81 @@
+//! A guard's transactions after one that failed to end. Diesel before 2.3.14 still counts that one as open.
+
+use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
+use diesel_named_lock::{NamedLock, pool::NamedLockPool};
+use testkit::{
+    backend::DbConnection,
+    clusters::{connect_to, start},
+    database::database,
+    interrupting::InterruptingProxy,
+    world::*,
+};
+
+/// Runs three transactions on a plain guard and three on a pool's. Each inserts its number, and the first one then
+/// calls `refuse`. Once that has failed, `allow` is called.
+fn assert_only_the_first_fails(
+    url: &str,
+    observer: &mut DbConnection,
+    refuse: impl Fn(&mut DbConnection) -> QueryResult<()>,
+    allow: impl Fn(),
+) {
+    let lock = NamedLock::new(fresh("refused")).unwrap();
+    let work = |conn: &mut DbConnection, call| {
+        conn.batch_execute(&format!("INSERT INTO written VALUES ({call})"))?;
+        if call == 1 { refuse(conn) } else { Ok(()) }
+    };
+    let mut check = |transaction: &mut dyn FnMut(i64) -> QueryResult<()>| {
+        observer.batch_execute("CREATE TABLE written (n INT PRIMARY KEY) ENGINE = InnoDB").unwrap();
+        transaction(1).unwrap_err();
+        allow();
+        assert_eq!([transaction(2), transaction(3)], [Ok(()), Ok(())]);
+        assert_eq!(number(observer, "SELECT CAST(SUM(n) AS SIGNED) AS number FROM written"), Some(2 + 3));
+        observer.batch_execute("DROP TABLE written").unwrap();
+    };
+
+    let mut guard = lock.acquire(DbConnection::establish(url).unwrap()).unwrap();
+    check(&mut |call| guard.transaction(|conn| work(conn, call)));
+    guard.release().unwrap();
+
+    let locks = NamedLockPool::new(Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
+    let mut guard = locks.acquire(&lock).unwrap();
+    check(&mut |call| guard.transaction(|conn| work(conn, call)));
+    guard.release().unwrap();
+}
+
+/// The server ends the transaction.
+#[test]
+fn a_commit_that_a_read_only_server_refuses_does_not_affect_the_next_transactions() {
+    let server = start(&[]);
+    let mut root = connect_to(&server);
+    root.batch_execute("CREATE USER writer; GRANT INSERT ON test.* TO writer").unwrap();
+    let set_read_only = |value: u8| connect_to(&server).batch_execute(&format!("SET GLOBAL read_only = {value}"));
+    let url = server.url().replace("root@", "writer@");
+    assert_only_the_first_fails(&url, &mut root, |_| set_read_only(1), || set_read_only(0).unwrap());
+}
+
+/// The transaction stays open on the server.
+#[test]
+fn an_interrupted_commit_does_not_affect_the_next_transactions() {
+    let database = database();
+    let proxy = InterruptingProxy::to(&database.tcp_url());
+    // The further interrupts hit the rollback.
+    for times in [1, 2, 9] {
+        let refuse = |_: &mut DbConnection| {
+            proxy.interrupt(times, "");
+            Ok(())
+        };
+        assert_only_the_first_fails(proxy.url(), &mut database.connect(), refuse, || {});
+    }
+}
+
+/// Every version of Diesel still counts that savepoint, and so rolls back only to it.
+#[test]
+fn an_interrupted_release_of_a_savepoint_does_not_affect_the_next_transactions() {
+    let database = database();
+    let proxy = InterruptingProxy::to(&database.tcp_url());
+    let refuse = |conn: &mut DbConnection| {
+        proxy.interrupt(1, "RELEASE SAVEPOINT");
+        conn.transaction(|_| Ok(()))
+    };
+    assert_only_the_first_fails(proxy.url(), &mut database.connect(), refuse, || {});
+}
