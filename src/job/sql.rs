@@ -212,12 +212,13 @@ pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
 
 /// Reads both formats of the table: a natural join takes a column from its right side only if the left side lacks it.
 fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
-    // MariaDB leaves out comments of MySQL from 5.7 on, and reads its own (MariaDB manual, "Comment Syntax"). MySQL has
-    // the name `transaction_isolation` since 5.7.20, and only that one since 8.0.3.
+    // MariaDB has the name `transaction_isolation` since 11.1.1, and MySQL since 5.7.20. There, one of the two comments
+    // makes the old name a mere alias. Each server skips the other's comment (MariaDB manual, "Comment Syntax").
     let select = "SELECT job, job_key, runs, ?, CAST(error AS BINARY), CAST(host AS BINARY), \
          process_id, connection_id, tracked_run, attempt, ?, failures, key_lock, waived_run, \
          ?, CONNECTION_ID(), @@autocommit <> 0, \
-         /*M! @@tx_isolation */ /*!50720 @@transaction_isolation */ <> 'READ-UNCOMMITTED', ?, ? \
+         (SELECT @@session. /*M!110101 transaction_isolation AS */ /*!50720 transaction_isolation AS */ tx_isolation) \
+         <> 'READ-UNCOMMITTED', ?, ? \
          FROM named_lock_ledger NATURAL LEFT JOIN (SELECT NULL AS tracked_run, NULL AS attempt, NULL AS succeeded_at, \
          NULL AS failures, NULL AS key_lock, NULL AS waived_run) AS missing ?";
     let times = list(["started_at", "counts_from", "ended_at"].map(micros));
