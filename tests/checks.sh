@@ -107,18 +107,21 @@ unpack_package() {
 package_with_oldest_rust() (
     package=$(mktemp -d)
     trap 'rm -rf "$package"' EXIT
-    unpack_package && use_oldest_rust && check_unpacked oldest-rust
+    unpack_package && use_oldest_rust && check_unpacked oldest-rust --lib --bins
 )
 
 # Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing
 # is compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and
-# futures-core are raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0.
+# futures-core are raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0. The program needs the newest
+# diesel-async, so it is checked after an update of Diesel.
 package_with_oldest_dependencies() {
     sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
-    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies
+    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies --lib &&
+        cargo update --manifest-path "$package/Cargo.toml" diesel{,-async,_derives,_migrations} &&
+        check_unpacked oldest-dependencies --bins
 }
 
-check_unpacked() { (cd "$package" && cargo check --locked --lib --bins --all-features --target-dir "$target/$1"); }
+check_unpacked() { (cd "$package" && cargo check --locked "${@:2}" --all-features --target-dir "$target/$1"); }
 
 # `deny.toml` says what is allowed.
 check_dependencies() {

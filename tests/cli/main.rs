@@ -3,6 +3,7 @@
 //!
 //! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
+mod authentication;
 mod breaking;
 mod certificates;
 mod credential_files;
@@ -23,6 +24,7 @@ mod outages;
 mod output;
 mod quorum;
 mod recipes;
+mod rotation;
 mod run;
 mod run_as_job;
 mod several;

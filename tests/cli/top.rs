@@ -2,6 +2,7 @@
 
 use std::{num::NonZeroU16, thread};
 
+use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
     NamedLock,
     permits::{Permits, SharedLock},
@@ -10,10 +11,12 @@ use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
     program::Program,
+    proxy::Proxy,
+    round_trips::session_status,
     world::{id, wait_until},
 };
 
-use crate::{fixture::*, terminal::Terminal};
+use crate::{fixture::*, login::url_of, terminal::Terminal};
 
 const COLUMNS: u16 = 100;
 
@@ -27,7 +30,11 @@ struct Top {
 
 impl Top {
     fn start(server: &Server, lines: u16) -> Self {
-        let mut command = tool_at(server.url(), &["top"]);
+        Self::start_at(server.url(), lines)
+    }
+
+    fn start_at(url: &str, lines: u16) -> Self {
+        let mut command = tool_at(url, &["top"]);
         command.env("TERM", "xterm-256color");
         let (terminal, program) = Terminal::start_sized(&command, lines, COLUMNS);
         Self { terminal, program, lines, columns: COLUMNS }
@@ -238,4 +245,22 @@ fn it_lives_on_while_the_server_is_away() {
     top.wait_for(&["named locks: 0"]);
     top.terminal.type_in("q");
     top.assert_leaves_the_terminal_as_it_was();
+}
+
+/// A few refusals in a row may block the account.
+#[test]
+fn it_does_not_repeat_a_password_that_was_refused() {
+    let (server, _held) = server_with_locks(1);
+    let root = &mut testkit::clusters::connect_to(&server);
+    root.batch_execute("CREATE USER viewer IDENTIFIED BY 'old'; GRANT SELECT, PROCESS ON *.* TO viewer").unwrap();
+    let proxy = Proxy::to(&server);
+    let top = Top::start_at(&url_of("viewer:old", proxy.url()), 24);
+    let drawn = |text| top.program.stdout.to_string().matches(text).count();
+    // The first screen comes from another connection than the refreshes.
+    wait_until("a refresh", || drawn("lock 00") > 1);
+    root.batch_execute("ALTER USER viewer IDENTIFIED BY 'new'").unwrap();
+    let before = session_status(root, "Aborted_connects");
+    proxy.close();
+    wait_until("several failed refreshes", || drawn("no connection") > 3);
+    assert_eq!(session_status(root, "Aborted_connects") - before, 1);
 }

@@ -26,7 +26,7 @@ async fn report_for_ever(address: &Address, lock: &NamedLock) -> Result<(), Fail
     let mut pause = FIRST_PAUSE;
     loop {
         sleep(pause).await;
-        let mut conn = address.connect().await?;
+        let mut conn = address.connect_unless_denied().await?;
         let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable)?;
         sql::disconnect(conn).await;
         let held = holders.first().map_or_else(String::new, |holder| {

@@ -9,7 +9,10 @@ use tokio::{
 };
 
 use super::{signals, sql};
-use crate::server::{Address, RESPONSE_LIMIT};
+use crate::{
+    output::complain_aside,
+    server::{Address, ConnectError, RESPONSE_LIMIT},
+};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -21,6 +24,8 @@ const MAX_FAILED_PROBES: u32 = 2;
 
 /// After a signal, a healthy server has at least this time to record the run.
 const STOP_DELAY: Duration = Duration::from_secs(2);
+
+const DENIED: &str = "but may miss a failover until --password-file has the new password or the run is restarted";
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Phase {
@@ -59,25 +64,30 @@ impl Watchdog<'_> {
     /// A probe without a response proves nothing, because a full proxy looks like a dead server. TCP keepalive tells
     /// those apart.
     async fn connection_dead(&self) {
-        let (mut failed, mut pause) = (0, PROBE_INTERVAL);
+        let (mut failed, mut pause, mut was_denied) = (0, PROBE_INTERVAL, false);
         while failed < MAX_FAILED_PROBES {
             sleep(pause).await;
-            let is_gone = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok().flatten();
+            let probed = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok();
+            let denial = probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.is_denied);
+            if let Some(ConnectError { text, .. }) = denial.filter(|_| !was_denied) {
+                complain_aside(format!("warning: the wait for `{}` goes on, {DENIED}: {text}", self.lock.names()[0]));
+            }
+            was_denied = denial.is_some();
+            let is_gone = probed.and_then(Result::ok);
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
             // The server counts abandoned handshakes, and blocks a host after too many.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
     }
 
-    /// Returns whether the lock is free although our session does not wait for it, as after a failover. `None` means no
-    /// connection.
-    async fn is_waiter_gone(&self) -> Option<bool> {
-        let mut conn = self.address.connect().await.ok()?;
+    /// Returns whether the lock is free although our session does not wait for it, as after a failover.
+    async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
+        let mut conn = self.address.connect_unless_denied().await?;
         // The process list alone would mislead behind a proxy, which may change the session until a lock is requested.
         let is_free = holders(&mut conn, self.lock).await.is_ok_and(|holders| holders.is_empty());
         let is_gone = is_free && sql::is_executing(&mut conn, self.session).await == Ok(false);
         sql::disconnect(conn).await;
-        Some(is_gone)
+        Ok(is_gone)
     }
 }
 

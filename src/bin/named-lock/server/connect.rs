@@ -1,12 +1,22 @@
 //! A connection to the server.
 
-use std::{error::Error, fmt::Display, fs, io::ErrorKind, time::Duration};
+use std::{
+    error::Error,
+    fmt::Display,
+    fs,
+    future::poll_fn,
+    io::ErrorKind,
+    panic::{self, AssertUnwindSafe},
+    sync::{MutexGuard, PoisonError},
+    task::Poll,
+    time::Duration,
+};
 
 use diesel_async::AsyncMysqlConnection;
-use mysql_async::{Conn, DriverError, IoError, Opts};
+use mysql_async::{Conn, DriverError, IoError, Opts, OptsBuilder};
 use tokio::time::timeout;
 
-use super::{Address, tls};
+use super::{Address, password_file, tls};
 use crate::failure::Failure;
 
 /// The time limit of each step, for a host that does not respond.
@@ -16,14 +26,20 @@ pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 /// 1927).
 const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 1927];
 
-/// The error numbers of a login without the encryption that the account (1045, 1698) or the server (3159) requires. A
-/// wrong password has the same.
-const DENIED: [u16; 3] = [1045, 1698, 3159];
+/// The error numbers of a wrong password, and of a login without the encryption that the account requires.
+const DENIED: [u16; 2] = [1045, 1698];
+const SERVER_REQUIRES_ENCRYPTION: u16 = 3159;
 
+const DRIVER_PANICKED: &str =
+    "the driver can't log in with the account's authentication plugin; PARSEC needs a password that is not empty";
+
+#[derive(Clone)]
 pub struct ConnectError {
     pub text: String,
     /// Whether waiting may help. It does not with a wrong password or certificate.
     pub is_transient: bool,
+    /// Whether the server has refused the password.
+    pub is_denied: bool,
 }
 
 impl From<ConnectError> for Failure {
@@ -32,39 +48,92 @@ impl From<ConnectError> for Failure {
     }
 }
 
+#[derive(Clone)]
+pub(super) struct Refusal {
+    password: Option<String>,
+    error: ConnectError,
+}
+
 impl Address {
     pub async fn connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        match timeout(self.connect_timeout, self.try_connect()).await {
-            Ok(connected) => connected,
-            Err(_) => Err(self.error(format!("no response within {:?}", self.connect_timeout), true)),
+        self.connect_with(self.current_opts()).await
+    }
+
+    /// For connections that are opened again and again. It does not repeat a password that was refused, and returns the
+    /// earlier error instead, because a server may block an account after a few failed logins.
+    pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
+        let (opts, refusal) = (self.current_opts(), self.refusal().clone());
+        match refusal {
+            Some(refusal) if refusal.password.as_deref() == opts.pass() => Err(refusal.error),
+            _ => self.connect_with(opts).await,
         }
     }
 
-    async fn try_connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        let opts = Opts::from(self.opts.clone());
-        let conn = self.log_in(&opts).await.map_err(|error| {
+    fn current_opts(&self) -> Opts {
+        let password = self.password_file.as_deref().and_then(password_file::read_again);
+        self.clone().with_any_password(password).opts.into()
+    }
+
+    fn refusal(&self) -> MutexGuard<'_, Option<Refusal>> {
+        self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn connect_with(&self, opts: Opts) -> Result<AsyncMysqlConnection, ConnectError> {
+        let Ok(connected) = timeout(self.connect_timeout, self.try_connect(&opts)).await else {
+            return Err(self.error(format!("no response within {:?}", self.connect_timeout), true));
+        };
+        match &connected {
+            Ok(_) => *self.refusal() = None,
+            Err(error) if error.is_denied => {
+                *self.refusal() = Some(Refusal { password: opts.pass().map(str::to_owned), error: error.clone() });
+            }
+            Err(_) => {}
+        }
+        connected
+    }
+
+    async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
+        let conn = self.log_in(opts).await.map_err(|error| {
             // The driver's error does not name a file that it can't read.
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
                 Some(unreadable) => self.error(unreadable, false),
-                None => self.error(explain(&error, &opts), is_transient(&error)),
+                None => ConnectError {
+                    is_denied: is_denied(&error),
+                    ..self.error(explain(&error, opts), is_transient(&error))
+                },
             }
         })?;
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
     }
 
     async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
-        match Conn::new(opts.clone()).await {
+        match open(opts.clone()).await {
             Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => {
-                Conn::new(self.opts.clone().ssl_opts(None)).await
+                open(OptsBuilder::from_opts(opts.clone()).ssl_opts(None).into()).await
             }
             connected => connected,
         }
     }
 
     fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
-        ConnectError { text: format!("no connection to the server at {}: {why}", self.shown), is_transient }
+        let text = format!("no connection to the server at {}: {why}", self.shown);
+        ConnectError { text, is_transient, is_denied: false }
     }
+}
+
+/// Turns a panic of the driver into an error, without its message. Only the server knows the account's plugin, so the
+/// logins at which the driver panics can't be refused beforehand.
+async fn open(opts: Opts) -> mysql_async::Result<Conn> {
+    let mut login = Conn::new(opts);
+    poll_fn(|context| {
+        let hook = panic::take_hook();
+        panic::set_hook(Box::new(|_| {}));
+        let polled = panic::catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context)));
+        panic::set_hook(hook);
+        polled.unwrap_or_else(|_| Poll::Ready(Err(mysql_async::Error::Other(DRIVER_PANICKED.into()))))
+    })
+    .await
 }
 
 /// Bounds queries that would wait without end for an unresponsive server or a locked table.
@@ -75,12 +144,20 @@ pub async fn in_time<T>(queries: impl Future<Output = T>) -> Result<T, Failure> 
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
     let text = innermost(error);
     let remedy = match error {
-        mysql_async::Error::Server(error) if DENIED.contains(&error.code) => (opts.ssl_opts().is_none()
-            && opts.socket().is_none())
-        .then_some("the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file"),
+        mysql_async::Error::Server(error)
+            if DENIED.contains(&error.code) || error.code == SERVER_REQUIRES_ENCRYPTION =>
+        {
+            (opts.ssl_opts().is_none() && opts.socket().is_none()).then_some(
+                "the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file",
+            )
+        }
         _ => tls::remedy(&text),
     };
     remedy.map(|remedy| format!("{text}; {remedy}")).unwrap_or(text)
+}
+
+fn is_denied(error: &mysql_async::Error) -> bool {
+    matches!(error, mysql_async::Error::Server(error) if DENIED.contains(&error.code))
 }
 
 fn is_transient(error: &mysql_async::Error) -> bool {

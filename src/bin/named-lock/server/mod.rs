@@ -3,20 +3,21 @@
 mod connect;
 mod env_file;
 mod option_file;
+mod password_file;
 mod system;
 mod text_file;
 mod tls;
 mod url;
 
-use std::{collections::HashSet, env, fs, path::PathBuf};
+use std::{collections::HashSet, env, path::PathBuf};
 
 use clap::Args;
 
+use self::option_file::ClientOptions;
 pub use self::{
-    connect::{RESPONSE_LIMIT, in_time},
+    connect::{ConnectError, RESPONSE_LIMIT, in_time},
     url::Address,
 };
-use self::{option_file::ClientOptions, text_file::TextFile};
 use crate::{failure::Failure, output::complain};
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
@@ -45,7 +46,7 @@ pub struct Credentials {
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     defaults_file: Option<PathBuf>,
 
-    /// A file whose first line is the password
+    /// A file whose first line is the password. It is read again for each new connection
     #[arg(long, value_name = "FILE", conflicts_with = "ask_password", help_heading = "Server")]
     password_file: Option<PathBuf>,
 
@@ -90,7 +91,7 @@ impl Server {
                 address.shown
             ));
         }
-        Ok(address.with_any_password(password))
+        Ok(Address { password_file: self.credentials.password_file.clone(), ..address.with_any_password(password) })
     }
 }
 
@@ -137,13 +138,7 @@ impl Credentials {
 
     fn password(&self) -> Result<Option<String>, Failure> {
         if let Some(path) = &self.password_file {
-            // The message must not repeat the argument, which may be the password itself.
-            if let Err(error) = fs::metadata(path) {
-                let text = format!("can't read the file given to --password-file, which must be a path: {error}");
-                return Err(Failure::usage(text));
-            }
-            let text = TextFile { kind: "password file", path }.read()?;
-            return Ok(Some(text.lines().next().unwrap_or_default().to_owned()));
+            return password_file::read(path).map(Some);
         }
         if self.ask_password {
             let asked = rpassword::prompt_password("Password: ");

@@ -1,12 +1,18 @@
 //! Translates an application's URL, as Diesel and `diesel-async` accept it, for the driver of this program.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use mysql_async::{Opts, OptsBuilder};
 use url::Url;
 
 use super::{
     RESPONSE_LIMIT,
+    connect::Refusal,
     option_file::ClientOptions,
     system,
     tls::{Mode, Tls},
@@ -36,6 +42,9 @@ pub struct Address {
     pub(super) opts: OptsBuilder,
     pub(super) tls: Tls,
     pub(super) connect_timeout: Duration,
+    pub(super) password_file: Option<PathBuf>,
+    /// The refusal since the last successful login. All clones share it.
+    pub(super) refusal: Arc<Mutex<Option<Refusal>>>,
     /// Without user and password, for messages.
     pub shown: String,
 }
@@ -83,7 +92,7 @@ impl Address {
             // `diesel-async` sets these two as well.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, connect_timeout, shown })
+        Ok(Self { opts, tls, connect_timeout, password_file: None, refusal: Arc::default(), shown })
     }
 
     pub fn database(&self) -> Option<String> {

@@ -30,7 +30,7 @@ pub fn watch(address: Address) -> Receiver<View> {
             let polled = async {
                 let conn = match kept.take() {
                     Some(conn) => conn,
-                    None => address.connect().await?,
+                    None => address.connect_unless_denied().await?,
                 };
                 poll(conn).await
             };

@@ -1,0 +1,53 @@
+//! The authentication plugins that the servers ship.
+
+use diesel::connection::SimpleConnection;
+use testkit::world::*;
+
+use crate::{fixture::*, login::url_of};
+
+/// Returns how an account is identified, the library with its plugin, and whether the password `right` logs in.
+fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
+    let is_before = |releases: &[&str]| releases.iter().any(|old| server().version().starts_with(old));
+    let mut plugins = Vec::new();
+    if is_mysql() {
+        plugins.push(("WITH sha256_password BY 'right'", None, false));
+        plugins.push(("WITH auth_socket", Some("PLUGIN auth_socket SONAME 'auth_socket.so'"), false));
+        plugins.extend(is_before(&["5.7", "8.0"]).then_some(("WITH mysql_native_password BY 'right'", None, true)));
+        plugins.extend((!is_mysql_5_7()).then_some(("WITH caching_sha2_password BY 'right'", None, true)));
+        return plugins;
+    }
+    plugins.extend([
+        ("VIA mysql_native_password USING PASSWORD('right')", None, true),
+        ("VIA mysql_old_password USING PASSWORD('right')", None, false),
+        ("VIA unix_socket", None, false),
+        ("VIA ed25519 USING PASSWORD('right')", Some("SONAME 'auth_ed25519'"), true),
+        ("VIA unix_socket OR ed25519 USING PASSWORD('right')", None, true),
+    ]);
+    if !is_before(&["10.", "11.4"]) {
+        plugins.push(("VIA parsec USING PASSWORD('right')", Some("SONAME 'auth_parsec'"), true));
+        plugins.push(("VIA parsec USING PASSWORD('right') OR ed25519 USING PASSWORD('other')", None, true));
+    }
+    plugins
+}
+
+#[test]
+fn with_each_plugin_the_program_logs_in_or_says_why_not() {
+    let server = private_server();
+    let mut root = connect_to(&server);
+    for (index, (identified, library, is_supported)) in plugins().into_iter().enumerate() {
+        let install = library.map(|library| format!("INSTALL {library};")).unwrap_or_default();
+        let account = format!("CREATE USER u{index} IDENTIFIED {identified}; GRANT SELECT ON test.* TO u{index}");
+        root.batch_execute(&(install + &account)).expect(identified);
+        for (url, password) in
+            [server.url(), server.tcp_url()].map(|url| [":right", ":wrong", ""].map(|p| (url, p))).concat()
+        {
+            let ran = finish(tool_at(&url_of(&format!("u{index}{password}"), url), &["run", &fresh("x"), "true"]));
+            if is_supported && password == ":right" {
+                assert_eq!((ran.status, &*ran.stderr), (0, ""), "{identified}");
+            } else {
+                assert_eq!(ran.status, 69, "{identified}, {password}: {}", ran.stderr);
+                assert_one_sentence(&ran.stderr, "no connection to the server");
+            }
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! A password that changes while a run waits. These tests take as long as several probes.
+
+mod slow {
+    use std::{fs, thread::sleep, time::Duration};
+
+    use diesel::{MysqlConnection, connection::SimpleConnection};
+    use rustix::process::Signal;
+    use tempfile::NamedTempFile;
+    use test_server::Server;
+    use testkit::{
+        clusters::{signal, wait_until_waiting_on},
+        program::Program,
+        proxy::Proxy,
+        world::*,
+    };
+
+    use crate::{fixture::*, login::url_of};
+
+    /// Returns a server on which two failed logins in a row block the account `standby`, and a session of root.
+    fn strict_server(password: &str) -> (Server, MysqlConnection) {
+        let server = private_server();
+        let mut root = connect_to(&server);
+        let limit = match is_mysql() {
+            true if is_mysql_5_7() => "",
+            true => "FAILED_LOGIN_ATTEMPTS 2 PASSWORD_LOCK_TIME 1",
+            false => "; SET GLOBAL max_password_errors = 2",
+        };
+        let account = format!("CREATE USER standby IDENTIFIED BY '{password}' {limit}");
+        root.batch_execute(&format!("{account}; GRANT SELECT ON test.* TO standby")).unwrap();
+        (server, root)
+    }
+
+    fn rotate(root: &mut MysqlConnection) {
+        root.batch_execute("ALTER USER standby IDENTIFIED BY 'new'").unwrap();
+    }
+
+    #[test]
+    fn a_refused_password_is_not_sent_again_and_the_run_still_takes_over() {
+        let (server, mut root) = strict_server("old");
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        // The reports of `--verbose` open connections, too.
+        let url = url_of("standby:old", server.tcp_url());
+        let mut run = Program::start(&mut tool_at(&url, &["run", "--verbose", "x", "true"]));
+        wait_until_waiting_on(&server);
+        rotate(&mut root);
+        sleep(Duration::from_secs(35));
+        let other = finish(tool_at(&url_of("standby:new", server.tcp_url()), &["run", "y", "true"]));
+        assert_eq!(other.status, 0, "{}", other.stderr);
+        drop(root);
+        let ended = run.finish();
+        assert_eq!(ended.status, 0, "{}", ended.stderr);
+        assert_eq!(ended.stderr.matches("warning: ").count(), 1, "{}", ended.stderr);
+    }
+
+    #[test]
+    fn a_run_finds_the_new_server_with_the_password_that_its_file_holds_by_then() {
+        let ((old, mut root), (new, _)) = (strict_server("old"), strict_server("new"));
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        let (proxy, file) = (Proxy::to(&old), NamedTempFile::new().unwrap());
+        fs::write(&file, "old\n").unwrap();
+        let arguments = ["run", "--password-file", file.path().to_str().unwrap(), "x", "true"];
+        let mut run = Program::start(&mut tool_at(&url_of("standby", proxy.url()), &arguments));
+        wait_until_waiting_on(&old);
+        rotate(&mut root);
+        run.stderr.wait_for("Access denied");
+        fs::write(&file, "new\n").unwrap();
+        proxy.lead_to(&new);
+        signal(&old, Signal::STOP);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    /// A pipe can be read only once, and a file may be removed once the program has started.
+    #[test]
+    fn a_password_file_that_cannot_be_read_again_keeps_its_password() {
+        let ((server, mut root), folder) = (strict_server("old"), tempfile::tempdir().unwrap());
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        let file = folder.path().join("password").display().to_string();
+        for (create, then) in
+            [("echo old >$F", "rm $F"), ("echo old >$F", ": >$F"), ("rm $F; mkfifo $F; echo old >$F &\n:", ":")]
+        {
+            let mut command = shell(&format!("{create}; exec named-lock run --verbose --password-file $F x true"));
+            let run = Program::start(command.env("F", &file).env("DATABASE_URL", url_of("standby", server.url())));
+            run.stderr.wait_for("held for");
+            assert!(shell(then).env("F", &file).status().unwrap().success());
+            let reports = || run.stderr.to_string().lines().count();
+            let before = reports();
+            wait_until("two more reports", || reports() >= before + 2 || run.stderr.to_string().contains("denied"));
+            assert!(!run.stderr.to_string().contains("denied"), "{then}: {}", run.stderr);
+        }
+    }
+}
