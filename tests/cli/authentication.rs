@@ -46,7 +46,9 @@ fn with_each_plugin_the_program_logs_in_or_says_why_not() {
                 assert_eq!((ran.status, &*ran.stderr), (0, ""), "{identified}");
             } else {
                 assert_eq!(ran.status, 69, "{identified}, {password}: {}", ran.stderr);
+                let causes = ["denied", "plugin", "password"];
                 assert_one_sentence(&ran.stderr, "no connection to the server");
+                assert!(causes.iter().any(|cause| ran.stderr.contains(cause)), "{identified}: {}", ran.stderr);
             }
         }
     }

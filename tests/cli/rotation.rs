@@ -69,6 +69,29 @@ mod slow {
         assert_eq!(run.status(), 0, "{}", run.stderr);
     }
 
+    #[test]
+    fn a_file_that_changes_before_the_server_costs_neither_the_wait_nor_the_probes() {
+        let (server, mut root) = strict_server("old");
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        let (proxy, file) = (Proxy::to(&server), NamedTempFile::new().unwrap());
+        fs::write(&file, "old\n").unwrap();
+        let arguments = ["run", "--verbose", "-w", "1h", "--password-file", file.path().to_str().unwrap(), "x", "true"];
+        let mut run = Program::start(&mut tool_at(&url_of("standby", proxy.url()), &arguments));
+        run.stderr.wait_for("held for");
+        fs::write(&file, "new\n").unwrap();
+        proxy.close();
+        run.stderr.wait_for("retrying");
+        // A report needs a connection of its own, like a probe.
+        let reports = || run.stderr.to_string().matches("held for").count();
+        let before = reports();
+        wait_until("a report with the old password", || reports() > before);
+        rotate(&mut root);
+        let before = reports();
+        wait_until("reports with the new password", || reports() > before + 1);
+        drop(root);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
     /// A pipe can be read only once, and a file may be removed once the program has started.
     #[test]
     fn a_password_file_that_cannot_be_read_again_keeps_its_password() {

@@ -261,6 +261,6 @@ fn it_does_not_repeat_a_password_that_was_refused() {
     root.batch_execute("ALTER USER viewer IDENTIFIED BY 'new'").unwrap();
     let before = session_status(root, "Aborted_connects");
     proxy.close();
-    wait_until("several failed refreshes", || drawn("no connection") > 3);
+    wait_until("several failed refreshes", || drawn("restart with a valid password") > 3);
     assert_eq!(session_status(root, "Aborted_connects") - before, 1);
 }

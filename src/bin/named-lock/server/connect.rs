@@ -7,7 +7,6 @@ use std::{
     future::poll_fn,
     io::ErrorKind,
     panic::{self, AssertUnwindSafe},
-    sync::{MutexGuard, PoisonError},
     task::Poll,
     time::Duration,
 };
@@ -16,7 +15,7 @@ use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts, OptsBuilder};
 use tokio::time::timeout;
 
-use super::{Address, password_file, tls};
+use super::{Address, tls};
 use crate::failure::Failure;
 
 /// The time limit of each step, for a host that does not respond.
@@ -29,6 +28,9 @@ const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 19
 /// The error numbers of a wrong password, and of a login without the encryption that the account requires.
 const DENIED: [u16; 2] = [1045, 1698];
 const SERVER_REQUIRES_ENCRYPTION: u16 = 3159;
+
+/// The first byte of the packet that asks for another authentication plugin.
+const AUTH_SWITCH: u8 = 0xfe;
 
 const DRIVER_PANICKED: &str =
     "the driver can't log in with the account's authentication plugin; PARSEC needs a password that is not empty";
@@ -48,48 +50,24 @@ impl From<ConnectError> for Failure {
     }
 }
 
-#[derive(Clone)]
-pub(super) struct Refusal {
-    password: Option<String>,
-    error: ConnectError,
-}
-
 impl Address {
     pub async fn connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        self.connect_with(self.current_opts()).await
+        self.passwords().forget_refusals();
+        self.connect_unless_denied().await
     }
 
-    /// For connections that are opened again and again. It does not repeat a password that was refused, and returns the
-    /// earlier error instead, because a server may block an account after a few failed logins.
+    /// For connections that are opened again and again. Instead of repeating a password that was refused, it returns
+    /// the earlier error.
     pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
-        let (opts, refusal) = (self.current_opts(), self.refusal().clone());
-        match refusal {
-            Some(refusal) if refusal.password.as_deref() == opts.pass() => Err(refusal.error),
-            _ => self.connect_with(opts).await,
-        }
-    }
-
-    fn current_opts(&self) -> Opts {
-        let password = self.password_file.as_deref().and_then(password_file::read_again);
-        self.clone().with_any_password(password).opts.into()
-    }
-
-    fn refusal(&self) -> MutexGuard<'_, Option<Refusal>> {
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn connect_with(&self, opts: Opts) -> Result<AsyncMysqlConnection, ConnectError> {
-        let Ok(connected) = timeout(self.connect_timeout, self.try_connect(&opts)).await else {
-            return Err(self.error(format!("no response within {:?}", self.connect_timeout), true));
-        };
-        match &connected {
-            Ok(_) => *self.refusal() = None,
-            Err(error) if error.is_denied => {
-                *self.refusal() = Some(Refusal { password: opts.pass().map(str::to_owned), error: error.clone() });
+        loop {
+            let password = self.passwords().next(Opts::from(self.opts.clone()).pass())?;
+            let opts = self.opts.clone().pass(password.clone()).into();
+            match timeout(self.connect_timeout, self.try_connect(&opts)).await {
+                Ok(Err(error)) if error.is_denied => self.passwords().refuse(password, error),
+                Ok(connected) => return connected.inspect(|_| self.passwords().accept(password)),
+                Err(_) => return Err(self.error(format!("no response within {:?}", self.connect_timeout), true)),
             }
-            Err(_) => {}
         }
-        connected
     }
 
     async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
@@ -151,13 +129,19 @@ fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
                 "the login was not encrypted: if it must be, set ssl_mode=required in the URL or the option file",
             )
         }
+        _ if wants_next_plugin(error) => Some("the account's first authentication plugin has refused the password"),
         _ => tls::remedy(&text),
     };
     remedy.map(|remedy| format!("{text}; {remedy}")).unwrap_or(text)
 }
 
 fn is_denied(error: &mysql_async::Error) -> bool {
-    matches!(error, mysql_async::Error::Server(error) if DENIED.contains(&error.code))
+    matches!(error, mysql_async::Error::Server(error) if DENIED.contains(&error.code)) || wants_next_plugin(error)
+}
+
+/// MariaDB asks for an account's next plugin if the password does not fit the first. The driver can't follow it.
+fn wants_next_plugin(error: &mysql_async::Error) -> bool {
+    matches!(error, mysql_async::Error::Driver(DriverError::UnexpectedPacket { payload }) if payload.starts_with(&[AUTH_SWITCH]))
 }
 
 fn is_transient(error: &mysql_async::Error) -> bool {

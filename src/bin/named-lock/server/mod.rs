@@ -3,7 +3,7 @@
 mod connect;
 mod env_file;
 mod option_file;
-mod password_file;
+mod password;
 mod system;
 mod text_file;
 mod tls;
@@ -91,7 +91,8 @@ impl Server {
                 address.shown
             ));
         }
-        Ok(Address { password_file: self.credentials.password_file.clone(), ..address.with_any_password(password) })
+        address.passwords().file.clone_from(&self.credentials.password_file);
+        Ok(address.with_any_password(password))
     }
 }
 
@@ -138,7 +139,7 @@ impl Credentials {
 
     fn password(&self) -> Result<Option<String>, Failure> {
         if let Some(path) = &self.password_file {
-            return password_file::read(path).map(Some);
+            return password::read(path).map(Some);
         }
         if self.ask_password {
             let asked = rpassword::prompt_password("Password: ");

@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -12,8 +11,8 @@ use url::Url;
 
 use super::{
     RESPONSE_LIMIT,
-    connect::Refusal,
     option_file::ClientOptions,
+    password::Passwords,
     system,
     tls::{Mode, Tls},
 };
@@ -42,9 +41,8 @@ pub struct Address {
     pub(super) opts: OptsBuilder,
     pub(super) tls: Tls,
     pub(super) connect_timeout: Duration,
-    pub(super) password_file: Option<PathBuf>,
-    /// The refusal since the last successful login. All clones share it.
-    pub(super) refusal: Arc<Mutex<Option<Refusal>>>,
+    /// All clones share them.
+    passwords: Arc<Mutex<Passwords>>,
     /// Without user and password, for messages.
     pub shown: String,
 }
@@ -92,11 +90,15 @@ impl Address {
             // `diesel-async` sets these two as well.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, connect_timeout, password_file: None, refusal: Arc::default(), shown })
+        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), shown })
     }
 
     pub fn database(&self) -> Option<String> {
         Opts::from(self.opts.clone()).db_name().map(str::to_owned)
+    }
+
+    pub(super) fn passwords(&self) -> MutexGuard<'_, Passwords> {
+        self.passwords.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// `None`: that of the URL, if there is one.

@@ -9,7 +9,10 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{failure::Failure, server::Address};
+use crate::{
+    failure::Failure,
+    server::{Address, ConnectError},
+};
 
 const REFRESH: Duration = Duration::from_secs(1);
 
@@ -30,7 +33,7 @@ pub fn watch(address: Address) -> Receiver<View> {
             let polled = async {
                 let conn = match kept.take() {
                     Some(conn) => conn,
-                    None => address.connect_unless_denied().await?,
+                    None => address.connect_unless_denied().await.map_err(explain)?,
                 };
                 poll(conn).await
             };
@@ -48,4 +51,10 @@ pub fn watch(address: Address) -> Receiver<View> {
         }
     });
     views
+}
+
+/// The advice comes first, because the screen cuts the line.
+fn explain(error: ConnectError) -> Failure {
+    let advice = if error.is_denied { "restart with a valid password; " } else { "" };
+    Failure::unavailable(format!("{advice}{}", error.text))
 }

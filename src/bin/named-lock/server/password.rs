@@ -1,0 +1,68 @@
+//! Which password a new connection sends, although it may change while the program runs.
+
+use std::{
+    collections::HashMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{ConnectError, text_file::TextFile};
+use crate::failure::Failure;
+
+type Password = Option<String>;
+
+/// A server may block an account after a few failed logins in a row, so no password is sent twice among them.
+#[derive(Default)]
+pub struct Passwords {
+    pub file: Option<PathBuf>,
+    /// The password of the last successful login. It still works if the file was changed before the server.
+    accepted: Password,
+    /// The latest refusals in a row.
+    refused: HashMap<Password, ConnectError>,
+    has_succeeded_since: bool,
+}
+
+impl Passwords {
+    /// Returns the password to try, or the earlier error if each was refused. `given` is the one from the start.
+    pub fn next(&self, given: Option<&str>) -> Result<Password, ConnectError> {
+        // A pipe can't be read twice, and an empty file is being rewritten.
+        let in_file = self.file.as_deref().filter(|file| file.is_file()).and_then(|file| read(file).ok());
+        let in_file = in_file.filter(|password| !password.is_empty());
+        let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| given.map(str::to_owned));
+        match self.refused.get(&newest) {
+            None => Ok(newest),
+            Some(_) if self.accepted.is_some() && !self.refused.contains_key(&self.accepted) => {
+                Ok(self.accepted.clone())
+            }
+            Some(error) => Err(error.clone()),
+        }
+    }
+
+    pub fn accept(&mut self, password: Password) {
+        (self.accepted, self.has_succeeded_since) = (password, true);
+    }
+
+    pub fn refuse(&mut self, password: Password, error: ConnectError) {
+        if self.has_succeeded_since {
+            // The server has changed, perhaps to a password that it refused before.
+            self.forget_refusals();
+        }
+        self.refused.insert(password, error);
+    }
+
+    pub fn forget_refusals(&mut self) {
+        self.refused.clear();
+        self.has_succeeded_since = false;
+    }
+}
+
+/// Reads the file of `--password-file`.
+pub fn read(path: &Path) -> Result<String, Failure> {
+    // The message must not repeat the argument, which may be the password itself.
+    if let Err(error) = fs::metadata(path) {
+        let text = format!("can't read the file given to --password-file, which must be a path: {error}");
+        return Err(Failure::usage(text));
+    }
+    let text = TextFile { kind: "password file", path }.read()?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
+}
