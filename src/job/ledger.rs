@@ -52,15 +52,20 @@ pub(super) async fn write<D: Driver<C>, C>(
     change: &Fragment,
     autocommits: bool,
 ) -> Result<usize, Failed> {
-    retry!(D, conn, RetryOn::Rollback, write_once::<D, C>(conn, change, autocommits).await)
+    let mut written = 0;
+    retry!(D, conn, RetryOn::Rollback, write_once::<D, C>(conn, change, autocommits, &mut written).await)?;
+    Ok(written)
 }
 
-async fn write_once<D: Driver<C>, C>(conn: &mut C, change: &Fragment, autocommits: bool) -> QueryResult<usize> {
-    let written = D::change(conn, change.clone()).await?;
-    if !autocommits {
-        commit::<D, C>(conn).await?;
-    }
-    Ok(written)
+async fn write_once<D: Driver<C>, C>(
+    conn: &mut C,
+    change: &Fragment,
+    autocommits: bool,
+    written: &mut usize,
+) -> QueryResult<()> {
+    // If only the `COMMIT` was interrupted, the retry finds nothing left to change.
+    *written = D::change(conn, change.clone()).await?.max(*written);
+    if autocommits { Ok(()) } else { commit::<D, C>(conn).await }
 }
 
 /// Executes and commits an `UPDATE` that should match a row. It is retried for the reason given at [`write_end`].

@@ -7,6 +7,7 @@ mod clock;
 mod cost;
 mod database;
 mod due;
+mod each_statement;
 mod ends;
 mod given_up;
 mod interrupted;

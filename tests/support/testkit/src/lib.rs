@@ -15,5 +15,6 @@ pub mod logged;
 pub mod nonblocking;
 pub mod program;
 pub mod proxy;
+pub mod refusals;
 pub mod round_trips;
 pub mod world;

@@ -1,0 +1,55 @@
+//! Whichever statement of a job fails, the result agrees with the tables, and the lock is free.
+
+use std::time::Duration;
+
+use diesel::{connection::SimpleConnection, result::Error};
+use diesel_named_lock::job::{JobError, JobState};
+use testkit::{refusals::refusals, world::*};
+
+use crate::database::*;
+
+#[test]
+fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes() {
+    let database = database_with_ledger();
+    let mut observer = database.connect();
+    observer.batch_execute("CREATE TABLE written (job VARCHAR(64)) ENGINE = InnoDB").unwrap();
+    for succeeds in [false, true] {
+        for refusal in refusals(&database.tcp_url()) {
+            let (job, mut conn) = (job("each").once_for("key"), refusal.connect());
+            let mut state = || job.status(&mut observer).unwrap().map(|status| status.state);
+            let result = job.run(&mut conn, |conn| {
+                assert_eq!(state(), Some(JobState::Running));
+                conn.batch_execute("BEGIN")?;
+                conn.batch_execute(&format!("INSERT INTO written VALUES ('{}')", job.name()))?;
+                if succeeds { Ok(()) } else { Err(JobError::from(Error::NotFound)) }
+            });
+            refusal.finish(&mut conn);
+            assert_free_soon(job.name().as_str());
+            // The next user of the connection would commit what was left open.
+            let _ = conn.batch_execute("COMMIT");
+            let has_succeeded = matches!(state(), Some(JobState::Succeeded { .. }));
+            let rows = format!("SELECT COUNT(*) AS number FROM written WHERE job = '{}'", job.name());
+            assert_eq!(number(&mut observer, &rows) == Some(1), has_succeeded, "{result:?}");
+            assert_eq!(result.as_ref().ok(), has_succeeded.then_some(&RAN), "{result:?}");
+        }
+    }
+}
+
+#[test]
+fn maintenance_that_is_ok_is_committed() {
+    let database = database_with_ledger();
+    let mut observer = database.connect();
+    for removes in [false, true] {
+        for refusal in refusals(&database.tcp_url()) {
+            let (job, mut conn) = (job("each").once_for("key"), refusal.connect());
+            ran(&job, &mut observer);
+            let result = match removes {
+                true => job.remove_keys_older_than(&mut conn, Duration::ZERO).map(|removed| assert_eq!(removed, 1)),
+                false => job.make_due(&mut conn),
+            };
+            if result.is_ok() {
+                ran(&job, &mut observer);
+            }
+        }
+    }
+}

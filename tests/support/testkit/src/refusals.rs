@@ -1,0 +1,87 @@
+//! Lets each statement of an operation fail in turn, so that no error can be ignored unnoticed.
+
+use std::{
+    iter,
+    sync::{Arc, OnceLock},
+};
+
+use diesel::{
+    connection::{Instrumentation, SimpleConnection},
+    prelude::*,
+};
+
+use crate::{backend::DbConnection, hooks::before_each_statement, interrupting::InterruptingProxy};
+
+/// One run of an operation, in which one of its statements fails.
+#[derive(Clone)]
+pub struct Refusal {
+    proxy: Arc<InterruptingProxy>,
+    /// The statement that fails, counted from 1.
+    number: u32,
+    times: u32,
+    refused: Arc<OnceLock<()>>,
+    pub autocommit: bool,
+}
+
+/// Returns the runs in which each statement fails once, and at every attempt, with and without autocommit. Each series
+/// ends with a run in which nothing fails. A test that fails has printed the statement last.
+pub fn refusals(tcp_url: &str) -> impl Iterator<Item = Refusal> + use<> {
+    let proxy = Arc::new(InterruptingProxy::to(tcp_url));
+    [(true, 1), (true, u32::MAX), (false, 1), (false, u32::MAX)].into_iter().flat_map(move |(autocommit, times)| {
+        let mut last = Refusal { proxy: proxy.clone(), number: 0, times, refused: Arc::new(().into()), autocommit };
+        iter::from_fn(move || {
+            let was_refused = last.refused.get().is_some();
+            assert!(was_refused || last.number > 1, "the operation has sent no statement");
+            last.end();
+            last = Refusal { number: last.number + 1, refused: Arc::default(), ..last.clone() };
+            was_refused.then(|| last.clone())
+        })
+    })
+}
+
+impl Refusal {
+    /// Returns the connection on which the operation is to run.
+    pub fn connect(&self) -> DbConnection {
+        let mut conn = DbConnection::establish(self.proxy.url()).expect("a connection through the proxy");
+        conn.batch_execute(&self.settings()).expect("the settings");
+        conn.set_instrumentation(self.hook());
+        conn
+    }
+
+    /// Returns the async connection on which the operation is to run.
+    #[cfg(feature = "async")]
+    pub async fn connect_async(&self) -> crate::backend::AsyncDbConnection {
+        let mut conn = crate::nonblocking::polling::connect_to(self.proxy.url()).await;
+        diesel_async::SimpleAsyncConnection::batch_execute(&mut conn, &self.settings()).await.expect("the settings");
+        diesel_async::AsyncConnection::set_instrumentation(&mut conn, self.hook());
+        conn
+    }
+
+    /// Ends the operation: later statements neither count nor fail.
+    pub fn finish(&self, conn: &mut DbConnection) {
+        conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
+        self.end();
+    }
+
+    fn end(&self) {
+        self.proxy.interrupt(0, "");
+    }
+
+    fn settings(&self) -> String {
+        format!("SET autocommit = {}", u8::from(self.autocommit))
+    }
+
+    fn hook(&self) -> impl Instrumentation {
+        let (refusal, mut sent) = (self.clone(), 0);
+        before_each_statement(move |sql| {
+            let Self { proxy, number, times, refused, autocommit } = &refusal;
+            sent += 1;
+            if sent == *number {
+                let sql = sql.split(" -- binds").next().unwrap_or(sql);
+                println!("autocommit is {autocommit}, and statement {number} fails {times} times: {sql:.100}");
+                proxy.interrupt(*times, sql);
+                refused.get_or_init(|| ());
+            }
+        })
+    }
+}
