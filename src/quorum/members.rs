@@ -271,6 +271,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_is_lost_again_before_it_counts_never_counts() {
+        let members = of_three(FOR_EVER);
+        members.lose(of(2), killed());
+        members.acquire(of(2));
+        members.lose(of(2), killed());
+        for node in [0, 1] {
+            members.hear(of(node), Instant::now());
+        }
+        assert_eq!(members.present(), nodes([0, 1]));
+    }
+
+    #[test]
     fn a_lock_that_was_lost_stays_lost() {
         let members = of_three(FOR_EVER);
         members.lose(of(1), killed());

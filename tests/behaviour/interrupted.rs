@@ -97,6 +97,20 @@ fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_call
     assert_free(&name);
 }
 
+/// MySQL waits for a part of a second by a time limit, whose error looks the same in such a session.
+#[test]
+fn an_interrupted_wait_is_not_called_a_timeout_in_a_session_that_keeps_no_errors() {
+    let (mut conn, name) = (connect(), fresh("unrecorded"));
+    let (_elsewhere, own) = (hold_elsewhere(&name), id(&mut conn));
+    conn.batch_execute("SET max_error_count = 0").unwrap();
+    let timeout = PATIENCE + Duration::from_millis(500);
+    let waiter = thread::spawn(move || conn.with_named_lock(&name, timeout, |_| Outcome::Ok(())));
+    wait_until_waiting(own);
+    kill_query(own);
+    let outcome = waiter.join().unwrap();
+    assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
+}
+
 /// Two sessions take two locks in opposite orders, until each has had its turn at both.
 fn cross(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) {
     let mut conn = connect();

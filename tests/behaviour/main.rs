@@ -5,6 +5,7 @@ mod clean_sessions;
 mod clean_sessions_interrupted;
 mod connections;
 mod cost;
+mod each_statement;
 mod errors;
 mod facts;
 mod failed_statements;

@@ -3,6 +3,7 @@
 
 mod checks;
 mod crash;
+mod each_statement;
 mod errors;
 mod fixture;
 mod interrupted;

@@ -1,5 +1,6 @@
 //! Migrations under the lock, with several real processes: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
+mod each_statement;
 mod failures;
 mod fixture;
 mod locks;

@@ -9,6 +9,7 @@ mod composition;
 mod dropped;
 mod dropped_in_turn;
 mod dropped_waits;
+mod each_statement;
 #[cfg(feature = "bb8")]
 mod first_poll;
 mod guards;

@@ -1,17 +1,25 @@
 //! A held lock passes to the next thread.
 
-use std::{sync::mpsc, thread, time::Duration};
+use std::{
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{
     LockName, NamedLock, NamedLockError,
+    permits::SharedLock,
     pool::{CleanSessions, NamedLockPool},
 };
 
 use log::Level;
 use testkit::{hooks::before_statement, logged::logged, world::*};
 
-use crate::line::*;
+use crate::{
+    events::{Handler, Told},
+    line::*,
+};
 
 /// Nothing but the query whether it is still held: no release, no ping of the pool, no acquire.
 #[test]
@@ -200,4 +208,34 @@ fn a_transaction_begun_by_raw_sql_is_handed_on_by_mysql_only() {
     assert_eq!(seen, Some(i64::from(is_mysql())), "rows of the transaction before");
     assert_free(name.as_str());
     assert_eq!(number(&mut connect(), &rows), Some(0), "rolled back when the connection came back");
+}
+
+/// Any other section would begin without some of its locks, or with one that it does not release.
+#[test]
+fn a_lock_is_handed_off_only_between_plain_sections() {
+    let name = fresh("kinds");
+    let plain = || NamedLock::new(&name).unwrap();
+    let several = || NamedLock::all_of([name.clone(), format!("{name}_too")]).unwrap();
+    let shared = SharedLock::new(&name).unwrap();
+    for (first, second, hand_offs) in [
+        (plain(), plain(), 1),
+        (plain(), several(), 0),
+        (several(), plain(), 0),
+        (plain(), plain().reentrant(), 0),
+        (plain().reentrant(), plain(), 0),
+        (shared.exclusive(), shared.shared(), 0),
+        (shared.exclusive(), shared.exclusive(), 0),
+    ] {
+        let told = Arc::new(Told::default());
+        let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(NEVER);
+        let locks = locks.event_handler(Box::new(Handler(told.clone()))).build();
+        let guard = locks.acquire(&first.clone().timeout(SOON)).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| locks.run(&second.clone().timeout(PATIENCE), |_| Outcome::Ok(())).unwrap());
+            wait_until_in_line(&locks, &first.names()[0], 1);
+            guard.release().unwrap();
+        });
+        let handed_off = told.all().iter().filter(|event| event.starts_with("handed")).count();
+        assert_eq!(handed_off, hand_offs, "from {first:?} to {second:?}");
+    }
 }

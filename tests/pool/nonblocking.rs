@@ -332,13 +332,14 @@ async fn is_released_in_time<P: ConnectionPool<Db>>(pool: P) {
 }
 
 async fn queues_for_each<P: ConnectionPool<Db>>(pool: P) {
-    let (both, locks) = (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), NamedLockPool::new(pool));
+    let (both, (locks, seen)) = (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), watched(pool));
     let guard = locks.acquire(&NamedLock::new(&both.names()[1]).unwrap()).await.unwrap();
     let mut section = pin!(locks.run(&both, async |_| Ok::<_, NamedLockError>(())));
     assert!(polled(1, section.as_mut()).await.is_none());
     assert_eq!(locks.waiting(&both.names()[1]), 1);
     guard.release().await.unwrap();
     section.await.unwrap();
+    assert_eq!(seen.handed_off.load(Ordering::Relaxed), 0);
 }
 
 /// A timeout that has to expire, but not before its section has entered the queue, even on a busy machine.

@@ -125,13 +125,14 @@ fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
     let waiting = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
     let (holding, name) = (quorum(), fresh("silent_first"));
     let held = holding.acquire(&lock(&name)).unwrap();
-    thread::scope(|scope| {
-        let section = scope.spawn(|| waiting.run(&lock(&name), |conn| Outcome::Ok(id(conn))));
-        wait_until("it to wait", || sessions.iter().any(|session| waits_for_lock(&servers()[0], *session)));
-        proxy.partition();
-        held.release().unwrap();
-        section.join().unwrap().expect("a section on the other two");
-    });
+    // Its deadline would end the wait, too.
+    let patient = lock(&name).timeout(NEVER);
+    let section = thread::spawn(move || waiting.run(&patient, |conn| Outcome::Ok(id(conn))));
+    wait_until("it to wait", || sessions.iter().any(|session| waits_for_lock(&servers()[0], *session)));
+    proxy.partition();
+    held.release().unwrap();
+    wait_until("it to give up the node", || section.is_finished());
+    section.join().unwrap().expect("a section on the other two");
     proxy.resume();
     wait_until("the lock to be free everywhere", || holders(servers(), &name) == [None; 3]);
     assert_free(servers(), &name);

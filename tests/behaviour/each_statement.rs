@@ -1,0 +1,29 @@
+//! Whichever statement of a locked transaction fails, the result agrees with the table, and the lock is free.
+
+use diesel::{connection::SimpleConnection, result::Error};
+use diesel_named_lock::{NamedLock, NamedLockError};
+use testkit::{database::database, refusals::refusals, world::*};
+
+#[test]
+fn a_transaction_is_committed_exactly_if_it_ends_as_ok_or_lost() {
+    let database = database();
+    let mut observer = database.connect();
+    observer.batch_execute("CREATE TABLE written (name VARCHAR(64)) ENGINE = InnoDB").unwrap();
+    for (is_prepared, succeeds) in [(false, false), (false, true), (true, false), (true, true)] {
+        for refusal in refusals(&database.tcp_url()) {
+            let (name, mut conn) = (fresh("each"), refusal.connect());
+            let lock = NamedLock::new(&name).unwrap();
+            let lock = if is_prepared { lock.prepared_transaction() } else { lock };
+            let result = lock.run_transaction(&mut conn, |conn| {
+                conn.batch_execute(&format!("INSERT INTO written VALUES ('{name}')"))?;
+                if succeeds { Ok(()) } else { Err(NamedLockError::from(Error::NotFound)) }
+            });
+            refusal.finish(&mut conn);
+            assert_free_soon(&name);
+            // The next user of the connection would commit what was left open.
+            let _ = conn.batch_execute("COMMIT");
+            let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM written WHERE name = '{name}'"));
+            assert_eq!(rows == Some(1), matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Whichever statement of a locked migration fails, a success is committed, and the session is restored or killed.
+
+use std::fs;
+
+use diesel::connection::SimpleConnection;
+use diesel_migrations::MigrationHarness;
+use diesel_named_lock::migration::{MigrationError, MigrationExt};
+use tempfile::TempDir;
+use testkit::{backend::DbConnection, refusals::refusals, world::*};
+
+use crate::fixture::*;
+
+const CHANGES_SESSION: &str = "SET foreign_key_checks = 0; LOCK TABLES steps WRITE, __diesel_schema_migrations WRITE";
+
+/// A success of `migrate` must have run the migration `ups` times, and reverted it `downs` times.
+fn assert_a_success_is_committed(
+    [ups, downs]: [u8; 2],
+    migrate: impl Fn(&mut DbConnection, &TempDir) -> Result<(), MigrationError>,
+) {
+    let [up, down] = ["ups", "downs"].map(|count| format!("{CHANGES_SESSION}; UPDATE steps SET {count} = {count} + 1"));
+    let (database, folder) = (database(), migrations(&[("1_one", &up, &down)]));
+    // Then only the crate commits, and not Diesel.
+    fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
+    let (mut observer, lock) = (database.connect(), lock_name(&database));
+    observer.batch_execute("CREATE TABLE steps (ups INT, downs INT); INSERT INTO steps VALUES (0, 0)").unwrap();
+    observer.batch_execute(&format!("SET lock_wait_timeout = {}", SOON.as_secs())).unwrap();
+    assert!(observer.applied_migrations().unwrap().is_empty());
+    for refusal in refusals(&database.tcp_url()) {
+        observer.batch_execute("UPDATE steps SET ups = 0, downs = 0; DELETE FROM __diesel_schema_migrations").unwrap();
+        if downs > 0 {
+            observer.batch_execute("INSERT INTO __diesel_schema_migrations (version) VALUES ('1')").unwrap();
+        }
+        let mut conn = refusal.connect();
+        let result = migrate(&mut conn, &folder);
+        refusal.finish(&mut conn);
+        assert_free_soon(&lock);
+        if conn.batch_execute("DO 0").is_ok() {
+            assert_eq!(number(&mut conn, "SELECT @@foreign_key_checks AS number"), Some(1), "{result:?}");
+        }
+        if result.is_ok() {
+            let is_done = format!("SELECT ups = {ups} AND downs = {downs} AS number FROM steps");
+            assert_eq!(number(&mut observer, &is_done), Some(1));
+            assert_eq!(observer.applied_migrations().unwrap().len(), usize::from(ups));
+        }
+    }
+}
+
+#[test]
+fn a_migration_that_has_run_is_recorded() {
+    assert_a_success_is_committed([1, 0], |conn, folder| {
+        conn.run_pending_migrations_locked(source(folder), SOON).map(drop)
+    });
+}
+
+#[test]
+fn a_migration_that_was_reverted_is_not_recorded() {
+    assert_a_success_is_committed([0, 1], |conn, folder| {
+        conn.revert_last_migration_locked(source(folder), SOON).map(drop)
+    });
+}
+
+#[test]
+fn a_migration_that_was_redone_has_run_both_ways() {
+    assert_a_success_is_committed([1, 1], |conn, folder| {
+        conn.redo_last_migration_locked(source(folder), SOON).map(drop)
+    });
+}

@@ -1,0 +1,35 @@
+//! Whichever statement of a locked transaction fails, the result agrees with the table, and the lock is free.
+
+use diesel::result::Error;
+use diesel_async::SimpleAsyncConnection;
+use diesel_named_lock::{NamedLockError, nonblocking::NamedLock};
+use testkit::{
+    nonblocking::{connect, number, table, until},
+    refusals::refusals,
+    world::{fresh, holder, server},
+};
+
+#[tokio::test]
+async fn a_transaction_is_committed_exactly_if_it_ends_as_ok_or_lost() {
+    let mut observer = connect().await;
+    let table = table(&mut observer).await;
+    for succeeds in [false, true] {
+        for refusal in refusals(server().tcp_url()) {
+            let (name, mut conn) = (fresh("each"), refusal.connect_async().await);
+            let insert = format!("INSERT INTO {table} VALUES (1)");
+            let section = NamedLock::new(&name).unwrap();
+            let section = section.run_transaction(&mut conn, async move |conn| {
+                conn.batch_execute(&insert).await?;
+                if succeeds { Ok(()) } else { Err(NamedLockError::from(Error::NotFound)) }
+            });
+            let result = section.await;
+            until("the lock to be free", || holder(&name).is_none()).await;
+            // The next user of the connection would commit what was left open.
+            let _ = conn.batch_execute("COMMIT").await;
+            let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM {table}")).await;
+            assert_eq!(rows == 1, matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");
+            drop(conn);
+            observer.batch_execute(&format!("DELETE FROM {table}")).await.unwrap();
+        }
+    }
+}
