@@ -116,7 +116,8 @@ package_with_oldest_rust() (
 # diesel-async, so it is checked after an update of Diesel.
 package_with_oldest_dependencies() {
     sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
-    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) && check_unpacked oldest-dependencies --lib &&
+    (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) &&
+        check_unpacked oldest-dependencies --lib &&
         cargo update --manifest-path "$package/Cargo.toml" diesel{,-async,_derives,_migrations} &&
         check_unpacked oldest-dependencies --bins
 }

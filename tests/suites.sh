@@ -6,7 +6,8 @@ portable_suites=(behaviour nonblocking pool permits job fence leadership migrati
 private_server_tests=(
     a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_respond after_a_crash
     after_a_timeout_with_a_part_of_a_second another_server if_no_connection_can_be_opened on_a_server_without_autocommit
-    on_galera_a_migration that_a_read_only_server_refuses that_the_accounts_limit_refuses what_the_work_left_uncommitted_is_there
+    on_galera_a_migration that_a_read_only_server_refuses that_the_accounts_limit_refuses
+    what_the_work_left_uncommitted_is_there
 )
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
@@ -17,7 +18,8 @@ slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 # reject our SQL, or wait, fail and list locks differently. These modules send each feature's statements. The others
 # test what the client does with the results.
 ci_release_tests=(
-    "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::" "cli outages:: authentication::" "fence tokens:: checks::"
+    "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
+    "cli outages:: authentication::" "fence tokens:: checks::"
     "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
 )

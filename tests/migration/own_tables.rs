@@ -92,8 +92,8 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
     }
 }
 
-/// Diesel before 2.3.14 still counts the transaction as open. The test is outside `galera`, which the runs on the oldest
-/// dependencies leave out.
+/// Diesel before 2.3.14 still counts the transaction as open. The test is outside `galera`, which the runs on the
+/// oldest dependencies leave out.
 #[test]
 fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
     if is_mysql() {

@@ -141,7 +141,8 @@ fn is_denied(error: &mysql_async::Error) -> bool {
 
 /// MariaDB asks for an account's next plugin if the password does not fit the first. The driver can't follow it.
 fn wants_next_plugin(error: &mysql_async::Error) -> bool {
-    matches!(error, mysql_async::Error::Driver(DriverError::UnexpectedPacket { payload }) if payload.starts_with(&[AUTH_SWITCH]))
+    let mysql_async::Error::Driver(DriverError::UnexpectedPacket { payload }) = error else { return false };
+    payload.starts_with(&[AUTH_SWITCH])
 }
 
 fn is_transient(error: &mysql_async::Error) -> bool {
