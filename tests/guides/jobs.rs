@@ -3,11 +3,12 @@
 use std::{
     sync::mpsc::{self, TryRecvError},
     thread,
+    time::Duration,
 };
 
 use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
-    job::{JobOutcome, SingletonJob},
+    job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
 };
 use testkit::{
@@ -18,7 +19,7 @@ use testkit::{
     world::*,
 };
 
-use crate::copied::{front_page, nightly, service, timer::invoices_at_midnight};
+use crate::copied::{bounded_run::run_for_at_most, front_page, nightly, service, timer::invoices_at_midnight};
 
 #[test]
 fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
@@ -40,6 +41,20 @@ fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
             assert_eq!(outcome, Ok(JobOutcome::Ran(())), "night {night}");
         }
     });
+}
+
+#[test]
+fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
+    let database = database();
+    let [mut here, mut there] = [(); 2].map(|()| database.pool_of_one().get().unwrap());
+    here.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today");
+    let (_hanging, never) = mpsc::channel::<()>();
+    let hung = run_for_at_most(Duration::from_millis(100), &job, &mut here, move || Ok(never.recv()?));
+    assert!(hung.unwrap_err().to_string().contains("has hung"));
+    let state = job.status(&mut there).unwrap().unwrap().state;
+    assert!(matches!(state, JobState::Failed { .. }), "{state:?}");
+    assert_eq!(run_for_at_most(NEVER, &job, &mut there, || Ok(())).unwrap(), JobOutcome::Ran(()));
 }
 
 #[test]

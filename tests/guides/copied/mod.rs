@@ -1,6 +1,7 @@
 //! The recipes, exactly as the guides show them.
 
 pub mod async_helper;
+pub mod bounded_run;
 pub mod email;
 pub mod front_page;
 pub mod handler;
@@ -33,6 +34,7 @@ fn the_recipes_are_those_of_the_guides() {
     let read = |path: &str| std::fs::read_to_string(path).unwrap();
     for (recipe, page) in [
         ("async_helper", "docs/async.md"),
+        ("bounded_run", "docs/jobs.md"),
         ("email", "docs/names.md"),
         ("front_page", "src/lib.rs"),
         ("handler", "docs/async.md"),
