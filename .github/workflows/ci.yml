@@ -22,6 +22,33 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - run: tests/run
+      - run: rustup component add clippy rustfmt
+      - run: cargo fmt --all --check
+      - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
+      - run: cargo test --package diesel-named-lock --package test-server --all-features --lib --bins
+      - run: cargo test --package diesel-named-lock --package test-server --all-features --doc
+
+  newest-servers:
+    if: github.event_name == 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        image: ["mariadb:latest", "mysql:latest"]
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    services:
+      server:
+        image: ${{ matrix.image }}
+        env:
+          MARIADB_ALLOW_EMPTY_ROOT_PASSWORD: "yes"
+          MARIADB_DATABASE: test
+          MYSQL_ALLOW_EMPTY_PASSWORD: "yes"
+          MYSQL_DATABASE: test
+        ports: ["3306:3306"]
+        options: --health-cmd "bash -c '</dev/tcp/127.0.0.1/3306'" --health-interval 5s --health-retries 60
+    steps:
+      - uses: actions/checkout@v6
+      - run: tests/run --url mysql://root@127.0.0.1:3306/test
 
   newest-dependencies:
     strategy:
