@@ -169,7 +169,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
     ///
     /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
-    /// [`Lost`](NamedLockError::Lost) if this process was not the leader until `work` returned.
+    /// [`Lost`](NamedLockError::Lost) if this process stopped being the leader before `work` returned.
     ///
     /// ```no_run
     /// # use std::time::Duration;

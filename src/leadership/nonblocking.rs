@@ -126,7 +126,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
     ///
     /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
-    /// [`Lost`](NamedLockError::Lost) if this process was not the leader until `work` returned.
+    /// [`Lost`](NamedLockError::Lost) if this process stopped being the leader before `work` returned.
     ///
     /// # Errors
     ///
