@@ -10,7 +10,12 @@ use diesel_named_lock::{
     NamedLockError,
     job::{JobError, JobOutcome, JobState},
 };
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{
+    backend::DbConnection,
+    hooks::before_each_statement,
+    interrupting::{ATTEMPTS, InterruptingProxy},
+    world::*,
+};
 
 use crate::database::*;
 
@@ -213,4 +218,28 @@ fn it_is_an_error_if_a_clock_that_was_set_back_can_not_be_recorded() {
     proxy.interrupt(u32::MAX, "UPDATE named_lock_ledger");
     let outcome = run(&job, &mut conn);
     assert!(matches!(outcome, Err(JobError::Ledger { .. })), "{outcome:?}");
+}
+
+/// The session's transaction has read the ledger before, and does not see the other run until it is committed.
+#[test]
+fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_although_commits_fail() {
+    let database = database_with_ledger();
+    // The statements fail from the first one, or from the commit after the read, until the lock. Some commits under
+    // the lock may fail, too.
+    for (first_to_fail, commits_under_lock) in [(1, 0), (3, 0), (3, ATTEMPTS)] {
+        let (job, (proxy, mut conn)) = (job("stale").once_for("key"), through_a_proxy(&database));
+        conn.batch_execute("SET autocommit = 0; SELECT * FROM named_lock_ledger").unwrap();
+        let (mut other, mut sent) = (Some((job.clone(), database.connect())), 0);
+        conn.set_instrumentation(before_each_statement(move |sql| {
+            sent += 1;
+            if sent == first_to_fail {
+                proxy.interrupt(u32::MAX, "");
+            } else if let Some((job, mut there)) = other.take_if(|_| sql.contains("GET_LOCK")) {
+                ran(&job, &mut there);
+                proxy.interrupt(commits_under_lock, "COMMIT");
+            }
+        }));
+        let outcome = job.run(&mut conn, |_| -> Result<(), JobError> { panic!("it runs twice") });
+        assert_eq!(outcome.ok(), (commits_under_lock == 0).then_some(NEVER_AGAIN));
+    }
 }

@@ -39,6 +39,17 @@ fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
     assert!(start.elapsed() < limit * 3 / 4, "{:?}", start.elapsed());
 }
 
+/// Its ping hangs, so only the time can wake it.
+#[test]
+fn a_leader_that_waits_is_woken_once_it_has_been_silent_for_too_long() {
+    let network = Proxy::to(server());
+    let leader = candidate_at(network.url(), &fresh("silent")).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
+    network.partition();
+    let waits = thread::spawn(move || leader.stepped_down(NEVER));
+    wait_until("the leader to step down", || waits.is_finished());
+    assert!(waits.join().unwrap());
+}
+
 #[test]
 fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
     let name = fresh("went_on");
