@@ -11,7 +11,9 @@ private_server_tests=(
 )
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
 # The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
-expensive_tests=(clusters:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit)
+expensive_tests=(
+    clusters:: each_statement:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit
+)
 slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 
 # With --ci, each other axis runs only what can differ on it. --release runs the rest, too. Another server release may
