@@ -17,6 +17,11 @@ impl Timeout {
     pub(crate) fn start(self) -> Deadline {
         Deadline { start: Instant::now(), timeout: self }
     }
+
+    #[cfg(test)]
+    pub(crate) fn start_at(self, start: Instant) -> Deadline {
+        Deadline { start, timeout: self }
+    }
 }
 
 /// A timeout that has started. It covers everything that the caller waits for: a queue, a connection, every lock.
@@ -96,7 +101,7 @@ mod tests {
     use super::*;
 
     fn begun_two_seconds_ago(timeout: Timeout) -> Deadline {
-        Deadline { start: Instant::now() - Duration::from_secs(2), timeout }
+        timeout.start_at(Instant::now() - Duration::from_secs(2))
     }
 
     #[test]

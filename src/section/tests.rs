@@ -52,7 +52,6 @@ struct Case {
 
 const PLAIN: Case = Case {
     names: &["a"],
-    // A sequence is replayed from its start, so no deadline may pass in one replay only, however busy the machine is.
     timeout: Timeout::After(Duration::from_secs(3600)),
     reentrant: false,
     idle_limit: false,
@@ -173,7 +172,13 @@ fn section(play: &mut Play, case: Case, names: &Names, works: &[Work]) -> (Ended
     let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_secs(60)).unwrap());
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
-    let request = Request { deadline: timeout.start(), first_wait: timeout, reentrant, idle_limit, slots };
+    // A sequence is replayed from its start, and a millisecond less would change a statement. So a short timeout has
+    // passed already, and a long one has not begun.
+    let deadline = timeout.start_at(match timeout {
+        Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
+        _ => Instant::now() + Duration::from_secs(86_400),
+    });
+    let request = Request { deadline, first_wait: timeout, reentrant, idle_limit, slots };
     let mut hold = Hold::new(names.clone());
     let mut work = None;
     let run = || {

@@ -120,7 +120,7 @@ enum Fate {
 
 /// Calls `run` for every sequence of choices, of which the first `limit` vary. Returns the number of sequences.
 pub(crate) fn explore(plays: Plays, limit: usize, mut run: impl FnMut(&mut Play)) -> usize {
-    let mut choices = Choices { path: Vec::new(), at: 0, limit };
+    let mut choices = Choices { path: Vec::new(), at: 0, limit, has_diverged: false };
     let mut count = 0;
     loop {
         let mut play = Play {
@@ -136,6 +136,7 @@ pub(crate) fn explore(plays: Plays, limit: usize, mut run: impl FnMut(&mut Play)
             had_burst: false,
         };
         run(&mut play);
+        assert!(!play.choices.has_diverged, "a replay has sent other statements: {:?}", play.exchanges);
         count += 1;
         choices = play.choices;
         choices.limit = limit;
@@ -150,6 +151,8 @@ struct Choices {
     path: Vec<(usize, usize)>,
     at: usize,
     limit: usize,
+    /// It is checked afterwards, because the section would catch a panic.
+    has_diverged: bool,
 }
 
 impl Choices {
@@ -164,6 +167,7 @@ impl Choices {
         if self.at == self.path.len() {
             self.path.push((0, options));
         }
+        self.has_diverged |= self.path[self.at].1 != options;
         self.at += 1;
         self.path[self.at - 1].0
     }
