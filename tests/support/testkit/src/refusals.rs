@@ -2,7 +2,10 @@
 
 use std::{
     iter,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 use diesel::{
@@ -19,8 +22,8 @@ pub struct Refusal {
     /// The statement that fails, counted from 1.
     number: u32,
     times: u32,
-    refused: Arc<OnceLock<()>>,
-    pub autocommit: bool,
+    refused: Arc<AtomicBool>,
+    autocommit: bool,
 }
 
 /// Returns the runs in which each statement fails once, and at every attempt, with and without autocommit. Each series
@@ -28,9 +31,9 @@ pub struct Refusal {
 pub fn refusals(tcp_url: &str) -> impl Iterator<Item = Refusal> + use<> {
     let proxy = Arc::new(InterruptingProxy::to(tcp_url));
     [(true, 1), (true, u32::MAX), (false, 1), (false, u32::MAX)].into_iter().flat_map(move |(autocommit, times)| {
-        let mut last = Refusal { proxy: proxy.clone(), number: 0, times, refused: Arc::new(().into()), autocommit };
+        let mut last = Refusal { proxy: proxy.clone(), number: 0, times, refused: Arc::new(true.into()), autocommit };
         iter::from_fn(move || {
-            let was_refused = last.refused.get().is_some();
+            let was_refused = last.refused.load(SeqCst);
             assert!(was_refused || last.number > 1, "the operation has sent no statement");
             last.end();
             last = Refusal { number: last.number + 1, refused: Arc::default(), ..last.clone() };
@@ -80,7 +83,7 @@ impl Refusal {
                 let sql = sql.split(" -- binds").next().unwrap_or(sql);
                 println!("autocommit is {autocommit}, and statement {number} fails {times} times: {sql:.100}");
                 proxy.interrupt(*times, sql);
-                refused.get_or_init(|| ());
+                refused.store(true, SeqCst);
             }
         })
     }
