@@ -1,22 +1,30 @@
-//! The recipes of docs/async.md do what it says.
+//! The async recipes of the guides do what they say.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
 };
 
 use axum::{extract::State, http::StatusCode};
 use diesel::connection::SimpleConnection;
 use diesel_async::pooled_connection::bb8::Pool;
-use diesel_named_lock::nonblocking::pool::NamedLockPool;
+use diesel_named_lock::{
+    job::{JobOutcome, JobState},
+    migration::{MIGRATIONS, MigrationExt},
+    nonblocking::{job::SingletonJob, pool::NamedLockPool},
+};
 use testkit::{
     backend::AsyncDbConnection,
     database::{Database, database},
     logged::logged,
-    nonblocking::{Manager, connect, drop_once, id},
-    world::{hold_elsewhere, holder},
+    nonblocking::{Manager, connect, drop_once, id, polling::connect_to},
+    world::{SOON, hold_elsewhere, holder},
 };
-use tokio::{runtime::Runtime, sync::oneshot};
+use tokio::{runtime::Runtime, sync::oneshot, time::timeout};
 
 use crate::copied::{async_helper::with_stock, handler::sell, payment::pay};
 
@@ -64,4 +72,18 @@ async fn a_client_that_hangs_up_and_repeats_its_request_is_charged_once() {
     provider.send(()).expect("the section still waits for the provider");
     request(oneshot::channel().1).await.unwrap();
     assert_eq!(charges.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn a_timeout_in_the_closure_fails_a_job_that_hangs_and_another_host_retries_it() {
+    let database = database();
+    database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let (mut here, mut there) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
+    let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today");
+    let limit = Duration::from_millis(100);
+    let hung = job.run_kept_alive(&mut here, async move |_, _| anyhow::Ok(timeout(limit, pending::<()>()).await?));
+    assert_eq!(hung.await.unwrap_err().to_string(), "deadline has elapsed");
+    let state = job.status(&mut there).await.unwrap().unwrap().state;
+    assert!(matches!(state, JobState::Failed { .. }), "{state:?}");
+    assert_eq!(job.run(&mut there, async |_| anyhow::Ok(())).await.unwrap(), JobOutcome::Ran(()));
 }
