@@ -18,12 +18,16 @@ mod slow {
 
     /// Returns a server on which two failed logins in a row block the account `standby`, and a session of root.
     fn strict_server(password: &str) -> (Server, MysqlConnection) {
+        server_that_blocks_after(2, password)
+    }
+
+    fn server_that_blocks_after(failures: usize, password: &str) -> (Server, MysqlConnection) {
         let server = private_server();
         let mut root = connect_to(&server);
         let limit = match is_mysql() {
-            true if is_mysql_5_7() => "",
-            true => "FAILED_LOGIN_ATTEMPTS 2 PASSWORD_LOCK_TIME 1",
-            false => "; SET GLOBAL max_password_errors = 2",
+            true if is_mysql_5_7() => String::new(),
+            true => format!("FAILED_LOGIN_ATTEMPTS {failures} PASSWORD_LOCK_TIME 1"),
+            false => format!("; SET GLOBAL max_password_errors = {failures}"),
         };
         let account = format!("CREATE USER standby IDENTIFIED BY '{password}' {limit}");
         root.batch_execute(&format!("{account}; GRANT SELECT ON test.* TO standby")).unwrap();
@@ -90,6 +94,26 @@ mod slow {
         wait_until("reports with the new password", || reports() > before + 1);
         drop(root);
         assert_eq!(run.status(), 0, "{}", run.stderr);
+    }
+
+    #[test]
+    fn runs_that_reconnect_together_after_their_file_has_changed_do_not_block_their_account() {
+        const RUNS: usize = 8;
+        let (server, mut root) = server_that_blocks_after(RUNS, "old");
+        assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+        // Without latency, one run would often have logged in before the last one has tried.
+        let (proxy, file) = (Proxy::with_latency(&server, Duration::from_millis(20)), NamedTempFile::new().unwrap());
+        fs::write(&file, "old\n").unwrap();
+        let arguments = ["run", "-w", "1h", "--password-file", file.path().to_str().unwrap(), "x", "true"];
+        let runs = [(); RUNS].map(|()| Program::start(&mut tool_at(&url_of("standby", proxy.url()), &arguments)));
+        let waiting = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
+        wait_until("all runs to wait", || number(&mut root, &waiting) == Some(RUNS as _));
+        fs::write(&file, "new\n").unwrap();
+        proxy.close();
+        drop(root);
+        for mut run in runs {
+            assert_eq!(run.status(), 0, "{}", run.stderr);
+        }
     }
 
     /// A pipe can be read only once, and a file may be removed once the program has started.

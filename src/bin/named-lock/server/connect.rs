@@ -5,6 +5,7 @@ use std::{
     fmt::Display,
     fs,
     future::poll_fn,
+    hash::{BuildHasher, RandomState},
     io::ErrorKind,
     panic::{self, AssertUnwindSafe},
     task::Poll,
@@ -13,13 +14,17 @@ use std::{
 
 use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts, OptsBuilder};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{Address, tls};
 use crate::failure::Failure;
 
 /// The time limit of each step, for a host that does not respond.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
+
+/// Processes that share a password file would otherwise try a new password at the same moment. If the server does not
+/// have it yet, their failures would add up and block the account before one of them has fallen back to the old one.
+const MAX_JITTER_MILLIS: u64 = 2000;
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317,
 /// 1927).
@@ -59,6 +64,9 @@ impl Address {
     /// For connections that are opened again and again. Instead of repeating a password that was refused, it returns
     /// the earlier error.
     pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
+        if self.passwords().is_next_new() {
+            sleep(Duration::from_millis(RandomState::new().hash_one(()) % MAX_JITTER_MILLIS)).await;
+        }
         loop {
             let password = self.passwords().next(Opts::from(self.opts.clone()).pass())?;
             let opts = self.opts.clone().pass(password.clone()).into();
@@ -132,7 +140,7 @@ fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
         _ if wants_next_plugin(error) => Some("the account's first authentication plugin has refused the password"),
         _ => tls::remedy(&text),
     };
-    remedy.map(|remedy| format!("{text}; {remedy}")).unwrap_or(text)
+    remedy.map(|remedy| format!("{}; {remedy}", text.trim_end_matches('.'))).unwrap_or(text)
 }
 
 fn is_denied(error: &mysql_async::Error) -> bool {

@@ -38,6 +38,11 @@ impl Passwords {
         }
     }
 
+    /// Returns whether the next password replaces one that has worked.
+    pub fn is_next_new(&self) -> bool {
+        self.accepted.is_some() && self.next(None).is_ok_and(|next| next != self.accepted)
+    }
+
     pub fn accept(&mut self, password: Password) {
         (self.accepted, self.has_succeeded_since) = (password, true);
     }

@@ -28,6 +28,7 @@ struct Shared {
     upstream: Mutex<SocketAddr>,
     wires: Mutex<Vec<Arc<Wire>>>,
     over: AtomicBool,
+    latency: Duration,
 }
 
 /// One connection through the proxy. Both sockets are closed when both of its pumps have ended.
@@ -37,6 +38,7 @@ struct Wire {
     mode: Mutex<Mode>,
     /// While it is silent, a request or a response did not get through.
     withholds: AtomicBool,
+    latency: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,10 +50,15 @@ enum Mode {
 
 impl Proxy {
     pub fn to(server: &Server) -> Self {
+        Self::with_latency(server, Duration::ZERO)
+    }
+
+    /// Each request and each response is delayed by `latency`.
+    pub fn with_latency(server: &Server, latency: Duration) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
-        let shared =
-            Arc::new(Shared { upstream: Mutex::new(address(server)), wires: Mutex::default(), over: false.into() });
+        let upstream = Mutex::new(address(server));
+        let shared = Arc::new(Shared { upstream, wires: Mutex::default(), over: false.into(), latency });
         let url = server.tcp_url().replace(&address(server).to_string(), &format!("127.0.0.1:{port}"));
         let accepting = Arc::clone(&shared);
         thread::spawn(move || {
@@ -152,7 +159,7 @@ impl Shared {
             end.set_read_timeout(Some(POLL)).expect("SO_RCVTIMEO");
         }
         let (mode, withholds) = (Mutex::new(Mode::Forward), AtomicBool::new(false));
-        let wire = Arc::new(Wire { client, server, mode, withholds });
+        let wire = Arc::new(Wire { client, server, mode, withholds, latency: self.latency });
         lock(&self.wires).push(Arc::clone(&wire));
         let back = Arc::clone(&wire);
         thread::spawn(move || wire.pump(&wire.client, &wire.server));
@@ -182,6 +189,9 @@ impl Wire {
                     Err(error) if is_timeout(error.kind()) => None,
                     Err(_) => Some(0),
                 };
+                if read.is_some() {
+                    thread::sleep(self.latency);
+                }
             }
             // Held until it is written, so that nothing gets through after the silence has begun.
             let mut mode = lock(&self.mode);
