@@ -50,11 +50,11 @@ fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
     here.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
     let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today");
     let (_hanging, never) = mpsc::channel::<()>();
-    let hung = run_for_at_most(Duration::from_millis(100), &job, &mut here, move || Ok(never.recv()?));
+    let hung = run_for_at_most(Duration::from_millis(100), &job, &mut here, move |_| Ok(never.recv()?));
     assert!(hung.unwrap_err().to_string().contains("has hung"));
     let state = job.status(&mut there).unwrap().unwrap().state;
     assert!(matches!(state, JobState::Failed { .. }), "{state:?}");
-    assert_eq!(run_for_at_most(NEVER, &job, &mut there, || Ok(())).unwrap(), JobOutcome::Ran(()));
+    assert_eq!(run_for_at_most(NEVER, &job, &mut there, |_| Ok(())).unwrap(), JobOutcome::Ran(()));
 }
 
 #[test]
