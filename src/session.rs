@@ -138,7 +138,8 @@ impl IdleLimit {
 ///
 /// The connection id is always there. The rest comes from the server's process list, which shows the sessions of other
 /// users only to accounts with the `PROCESS` privilege (MySQL manual, "Accessing the Process List"). Without that
-/// privilege, it is `None`.
+/// privilege, it is `None`. While other clients read that list, MariaDB occasionally omits a session's database and
+/// statement, so that it looks idle.
 ///
 /// ```
 /// use diesel_named_lock::NamedLockError;

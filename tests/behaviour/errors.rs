@@ -21,12 +21,19 @@ fn holder_in(error: &NamedLockError) -> &SessionInfo {
     }
 }
 
+/// MariaDB may omit a session's database and statement while other tests read the [`process_list`].
+fn timeout_with_details(name: &str) -> NamedLockError {
+    wait_for_some("the holder's details", || {
+        Some(timeout(&mut connect(), name)).filter(|error| holder_in(error).database.is_some())
+    })
+}
+
 #[test]
 fn a_timeout_names_the_holder_with_user_host_and_database() {
     let name = fresh("who");
     let elsewhere = hold_elsewhere(&name);
     wait_until_idle(elsewhere.id);
-    let error = timeout(&mut connect(), &name);
+    let error = timeout_with_details(&name);
     let holder = holder_in(&error);
     let url = Url::parse(server().url()).unwrap();
     assert_eq!(holder.connection_id, elsewhere.id);
@@ -71,7 +78,7 @@ fn a_timeout_tells_what_the_holder_runs() {
         // Ends by the kill below.
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) AS slept").execute(&mut elsewhere.conn)));
         wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
-        let error = timeout(&mut connect(), &name);
+        let error = timeout_with_details(&name);
         assert_eq!(holder_in(&error).statement.as_deref(), Some("SELECT SLEEP(60) AS slept"));
         assert!(error.to_string().contains("running `SELECT SLEEP(60) AS slept`"), "{error}");
         kill(id);

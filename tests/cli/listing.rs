@@ -38,9 +38,9 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     let waiter = id(&mut conn);
     let waits = thread::spawn(move || lock.acquire(conn).map(drop).map_err(|failed| failed.error));
     let mut list = String::new();
-    wait_until("the waiter to be listed", || {
+    wait_until("the waiter to be listed with its statement", || {
         list = listed();
-        list.contains(&format!(" {waiter} "))
+        list.lines().any(|line| line.contains(&format!(" {waiter} ")) && !line.contains("  idle"))
     });
 
     let line =

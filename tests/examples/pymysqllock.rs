@@ -47,7 +47,7 @@ fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
         expected += &format!("{language} begins\n");
         wait_until(&format!("{expected:?}"), || read().len() >= expected.len());
         assert_eq!(read(), expected);
-        assert_eq!(waiting(&database), IN_TURN.len() - 1 - before, "all others wait");
+        wait_until("all others to wait", || waiting(&database) == IN_TURN.len() - 1 - before);
         program.close_input();
         assert_eq!(program.status(), 0, "{language}: {}", program.stderr);
         expected += &format!("{language} ends\n");

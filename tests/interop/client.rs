@@ -5,7 +5,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use testkit::{database::Database, world::wait_until};
+use testkit::{database::Database, world::wait_for_some};
 
 /// It is killed when the test is over.
 pub struct Client(Child);
@@ -20,12 +20,8 @@ impl Client {
 
     #[track_caller]
     pub fn finish(mut self) {
-        let mut status = None;
-        wait_until("a client to end", || {
-            status = self.0.try_wait().expect("a child");
-            status.is_some()
-        });
-        assert!(status.is_some_and(|status| status.success()), "a client failed: {status:?}");
+        let status = wait_for_some("a client to end", || self.0.try_wait().expect("a child"));
+        assert!(status.success(), "a client failed: {status:?}");
     }
 }
 

@@ -39,12 +39,7 @@ fn family(conn: &mut DbConnection, name: &str) -> Option<LockFamily> {
 /// Awaits that this is listed of the family.
 #[track_caller]
 fn wait_for_family(conn: &mut DbConnection, name: &str, shows: impl Fn(&LockFamily) -> bool) -> LockFamily {
-    let mut last = None;
-    wait_until(&format!("{name} to be listed so"), || {
-        last = family(conn, name);
-        last.as_ref().is_some_and(&shows)
-    });
-    last.unwrap()
+    wait_for_some(&format!("{name} to be listed so"), || family(conn, name).filter(&shows))
 }
 
 fn ids_and_numbers(holders: &[FamilyHolder]) -> Vec<(u64, &[u32])> {
@@ -79,7 +74,7 @@ fn permits_are_listed_with_their_holders_the_first_in_line_and_those_behind_it()
         wait_for_family(&mut conn, &name, |family| waiters(family).len() == behind.len());
     }
 
-    let family = family(&mut conn, &name).unwrap();
+    let family = wait_for_family(&mut conn, &name, |family| waiters(family).len() == behind.len());
     assert_eq!(family.kind, FamilyKind::Permits);
     assert!(family.name.as_str().eq_ignore_ascii_case(&name), "{family}");
     assert_eq!(ids_and_numbers(&family.holders), [(one, &[1][..]), (two, &[2, 3])]);
@@ -127,7 +122,9 @@ fn a_waiting_exclusive_section_is_first_in_line_with_what_it_has_so_far() {
 
     drop(one_guard);
     let has_some = |first: &FamilyHolder| first.numbers.contains(&1);
-    let family = wait_for_family(&mut conn, &name, |family| family.first_in_line.as_ref().is_some_and(has_some));
+    let family = wait_for_family(&mut conn, &name, |family| {
+        family.first_in_line.as_ref().is_some_and(has_some) && !waiters(family).is_empty()
+    });
     assert_eq!(ids_and_numbers(&family.holders), [(two, &[2][..])]);
     assert_eq!(family.first_in_line.as_ref().map(|first| &*first.numbers), Some(&[1, 64][..]));
     assert_eq!((first_in_line(&family), waiters(&family)), (Some(writer), vec![reader]));

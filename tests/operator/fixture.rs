@@ -78,12 +78,13 @@ pub fn state(seen: &NamedLocks, name: &LockName) -> Option<LockState> {
 
 /// Awaits that the list shows this of the lock.
 #[track_caller]
-pub fn wait_for_state(conn: &mut DbConnection, name: &LockName, what: &str, shows: impl Fn(&LockState) -> bool) {
-    let mut last = None;
-    wait_until(what, || {
-        last = state(&named_locks(conn).unwrap(), name);
-        last.as_ref().is_some_and(&shows)
-    });
+pub fn wait_for_state(
+    conn: &mut DbConnection,
+    name: &LockName,
+    what: &str,
+    shows: impl Fn(&LockState) -> bool,
+) -> LockState {
+    wait_for_some(what, || state(&named_locks(conn).unwrap(), name).filter(&shows))
 }
 
 /// Connection ids in the order in which their sections ran.

@@ -19,10 +19,9 @@ fn a_held_lock_is_listed_with_its_holder() {
 
     let mut conn = operator();
     // A server may show a statement for a moment after its response.
-    wait_for_state(&mut conn, &name, "the holder to be idle", |lock| {
-        lock.holder.as_ref().is_some_and(|holder| holder.statement.is_none())
+    let lock = wait_for_state(&mut conn, &name, "the holder to be idle in its database", |lock| {
+        lock.holder.as_ref().is_some_and(|holder| holder.statement.is_none() && holder.database.is_some())
     });
-    let lock = state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
     assert_eq!(lock.name, name.as_str());
     assert_eq!(lock.waiters, []);
     let holder = lock.holder.expect("a holder");
@@ -30,7 +29,6 @@ fn a_held_lock_is_listed_with_its_holder() {
     assert_eq!(holder.user.as_deref(), Some("root"));
     assert_eq!(holder.host.as_deref(), Some("localhost"));
     assert_eq!(holder.database.as_deref(), Some("test"));
-    assert_eq!(holder.statement, None, "it is idle");
     assert!(holder.state_for.is_some_and(|idle| idle < SOON), "{holder}");
 }
 
@@ -49,12 +47,13 @@ fn a_lock_of_this_very_session_is_listed() {
     let (name, _) = scoped("own");
     let mut conn = operator();
     get_lock(&mut conn, name.as_str(), 0);
-    let lock = state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
-    let holder = lock.holder.expect("a holder");
-    assert_eq!(holder.connection_id.get(), id(&mut conn));
-    assert!(
-        holder.statement.is_some_and(|statement| statement.contains("User lock") || statement.contains("USER LEVEL"))
-    );
+    let statement = wait_for_some("the holder's statement", || {
+        let lock = state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
+        let holder = lock.holder.expect("a holder");
+        assert_eq!(holder.connection_id.get(), id(&mut conn));
+        holder.statement
+    });
+    assert!(statement.contains("User lock") || statement.contains("USER LEVEL"), "{statement}");
 }
 
 #[test]
@@ -110,7 +109,9 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
         wait_for_state(&mut conn, &name, "one more waiter", |lock| lock.waiters.len() == expected.len());
     }
 
-    let lock = state(&named_locks(&mut conn).unwrap(), &name).unwrap();
+    let lock = wait_for_state(&mut conn, &name, "the waiters' statements", |lock| {
+        lock.waiters.iter().all(|waiter| waiter.statement.is_some())
+    });
     assert_eq!(lock.holder.as_ref().map(|holder| holder.connection_id.get()), Some(id(&mut holding)));
     assert!(
         lock.waiters.iter().all(|waiter| waiter.statement.as_ref().is_some_and(|text| text.contains("GET_LOCK"))),

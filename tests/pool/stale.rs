@@ -122,13 +122,9 @@ fn a_session_that_is_killed_while_it_waits_is_replaced() {
         let threads: Vec<_> = (0..3).map(|_| scope.spawn(|| locks.section(&lock, |_| ()))).collect();
         wait_until_in_line(&locks, &name, 2);
         let in_line = Instant::now();
-        let mut waiting = None;
-        wait_until("the session to wait", || {
-            waiting = in_wait();
-            waiting.is_some()
-        });
-        kill(waiting.unwrap() as u64);
-        wait_until("another session to wait in its place", || in_wait().is_some_and(|id| Some(id) != waiting));
+        let waiting = wait_for_some("the session to wait", in_wait);
+        kill(waiting as u64);
+        wait_until("another session to wait in its place", || in_wait().is_some_and(|id| id != waiting));
         let in_vain = in_line.elapsed();
         drop(elsewhere);
         for thread in threads {

@@ -122,13 +122,12 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     };
     let first = request();
     until(PATIENCE, "the first to wait", || sessions(&mut observer, &database, WAITING) == 1).await;
-    let query = format!("SELECT ID AS number FROM {} WHERE DB = '{}' AND {WAITING}", process_list(), database.name);
-    let (waiting, second) = (number(&mut observer, &query), request());
+    let (waiting, second) = (session_id(&mut observer, &database, WAITING), request());
     until(PATIENCE, "the second to queue", || locks.total_waiting() == 1).await;
     first.abort();
     first.await.unwrap_err();
     drop(elsewhere);
-    assert_eq!(Some(second.await.unwrap().get() as i64), waiting);
+    assert_eq!(second.await.unwrap().get(), waiting);
 }
 
 /// For six seconds, sends up to `rate` requests a second for different busy locks, which give up after 300 ms, and as

@@ -94,8 +94,7 @@ async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P
     }
     proxy.partition();
     // The old server would keep no lock that the new one knows.
-    let query = format!("SELECT ID AS number FROM {} WHERE DB = '{}'", process_list(), database.name);
-    kill(number(&mut observer, &query).unwrap() as u64);
+    kill(session_id(&mut observer, &database, "TRUE"));
     drop(elsewhere);
     request(stated(31)).await.unwrap().unwrap();
     let _ = timeout(SOON, first).await.expect("the first has ended");

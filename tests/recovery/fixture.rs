@@ -64,6 +64,13 @@ pub fn sessions(observer: &mut DbConnection, database: &Database, condition: &st
     number(observer, &query).expect("a count")
 }
 
+/// Returns the id of the session in a database that meets a condition, as soon as it is listed.
+pub fn session_id(observer: &mut DbConnection, database: &Database, condition: &str) -> u64 {
+    let (list, name) = (process_list(), &database.name);
+    let query = format!("SELECT CAST(MAX(ID) AS SIGNED) AS number FROM {list} WHERE DB = '{name}' AND {condition}");
+    wait_for_some("the session to be listed", || number(observer, &query)) as u64
+}
+
 pub async fn until(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let met = async {
         while !condition() {

@@ -215,7 +215,7 @@ pub fn wait_until_waiting(id: u64) {
 /// Until the server has forgotten the session's last statement, which it does after it has responded.
 #[track_caller]
 pub fn wait_until_idle(id: u64) {
-    let query = format!("{} AND INFO IS NULL", count_of_sessions(id, ""));
+    let query = format!("{} AND INFO IS NULL AND COMMAND <> 'Busy'", count_of_sessions(id, ""));
     let mut conn = connect();
     wait_until(&format!("connection {id} to be idle"), || number(&mut conn, &query) == Some(1));
 }
@@ -237,6 +237,9 @@ pub fn is_in_state(id: u64, state: &str) -> bool {
 /// The table of sessions: `ID`, `STATE`, `DB`, `INFO`.
 ///
 /// MySQL's other one fails as long as any session runs a statement with a character beyond `utf8mb3`.
+///
+/// While others read the table, MariaDB may list any session as `Busy`, without `DB` and `INFO`. So await those
+/// columns, and assert on the response that had them.
 pub fn process_list() -> &'static str {
     if is_mysql() && !is_mysql_5_7() { "performance_schema.processlist" } else { "information_schema.PROCESSLIST" }
 }
@@ -249,6 +252,17 @@ fn count_of_sessions(id: u64, state: &str) -> String {
 #[track_caller]
 pub fn wait_until(what: &str, done: impl FnMut() -> bool) {
     wait_at_most(PATIENCE, what, done);
+}
+
+/// Returns the first value that `find` returns.
+#[track_caller]
+pub fn wait_for_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    let mut found = None;
+    wait_until(what, || {
+        found = find();
+        found.is_some()
+    });
+    found.expect("the wait has ended")
 }
 
 #[track_caller]
