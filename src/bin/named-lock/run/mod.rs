@@ -36,7 +36,7 @@ pub async fn run(options: &Run) -> Result<u8, Failure> {
     let address = options.server.address()?;
     let (mut wait, mut backoff) = (Wait { start: Instant::now(), was_cut: false }, FIRST_BACKOFF);
     loop {
-        let conn = address.connect().await;
+        let conn = address.connect_with_time_left(options.time_left(wait.start)).await;
         let connected = Instant::now();
         let ended = match conn {
             Ok(conn) => attempt(conn, options, &lock, job.as_ref(), &address, wait).await,

@@ -24,7 +24,7 @@ pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Processes that share a password file would otherwise try a new password at the same moment. If the server does not
 /// have it yet, their failures would add up and block the account before one of them has fallen back to the old one.
-const MAX_JITTER_MILLIS: u64 = 2000;
+const MAX_JITTER: Duration = Duration::from_secs(2);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317,
 /// 1927).
@@ -57,15 +57,24 @@ impl From<ConnectError> for Failure {
 
 impl Address {
     pub async fn connect(&self) -> Result<AsyncMysqlConnection, ConnectError> {
+        self.connect_with_time_left(None).await
+    }
+
+    /// `left` limits the pause before a new password, but not the login.
+    pub async fn connect_with_time_left(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         self.passwords().forget_refusals();
-        self.connect_unless_denied().await
+        self.try_passwords(left).await
     }
 
     /// For connections that are opened again and again. Instead of repeating a password that was refused, it returns
     /// the earlier error.
     pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
+        self.try_passwords(None).await
+    }
+
+    async fn try_passwords(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         if self.passwords().is_next_new() {
-            sleep(Duration::from_millis(RandomState::new().hash_one(()) % MAX_JITTER_MILLIS)).await;
+            sleep(jitter(left)).await;
         }
         loop {
             let password = self.passwords().next(Opts::from(self.opts.clone()).pass())?;
@@ -106,6 +115,11 @@ impl Address {
         let text = format!("no connection to the server at {}: {why}", self.shown);
         ConnectError { text, is_transient, is_denied: false }
     }
+}
+
+fn jitter(left: Option<Duration>) -> Duration {
+    let longest = left.map_or(MAX_JITTER, |left| left.min(MAX_JITTER));
+    longest / 1000 * (RandomState::new().hash_one(()) % 1000) as u32
 }
 
 /// Turns a panic of the driver into an error, without its message. Only the server knows the account's plugin, so the
@@ -171,4 +185,17 @@ fn innermost(error: &dyn Error) -> String {
         innermost = source;
     }
     innermost.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_before_a_new_password_stays_within_the_time_that_is_left() {
+        for (left, limit) in [(Some(0), 0), (Some(300), 300), (Some(u64::MAX), 2000), (None, 2000)] {
+            let longest = (0..100).map(|_| jitter(left.map(Duration::from_millis)).as_millis()).max().unwrap();
+            assert!((limit / 2..=limit).contains(&longest), "{longest} ms of {left:?}");
+        }
+    }
 }
