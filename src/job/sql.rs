@@ -191,7 +191,7 @@ fn is_key() -> Fragment {
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
-    let is_unmarked = || sql("(waived_run > runs AND waived_run % ? = runs) IS NOT TRUE", [number(marks::UNIT)]);
+    let is_unmarked = || sql("(waived_run > runs AND waived_run MOD ? = runs) IS NOT TRUE", [number(marks::UNIT)]);
     let old_keys = || sql("? AND ? AND ?", [others(), is_key(), is_unmarked()]);
     let has_periods = if has_periods { raw("TRUE") } else { sql("? IS NOT NULL", [period_start()]) };
     sql(

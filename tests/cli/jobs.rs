@@ -4,7 +4,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob};
-use testkit::{database::database, world::id};
+use testkit::{
+    database::database,
+    world::{id, is_mysql, skip},
+};
 
 use crate::fixture::*;
 
@@ -110,4 +113,18 @@ fn neither_a_backfill_nor_a_later_offset_nor_a_lock_per_database_cancels_or_repe
         let ran = finish(command);
         assert!(ran.status == status && ran.stderr.contains(message), "{arguments}: {ran:?}");
     }
+}
+
+#[test]
+fn jobs_run_and_are_listed_in_the_oracle_mode_of_mariadb() {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    let server = private_server();
+    assert_eq!(finish(tool_at(server.url(), &["init", "--apply"])).status, 0);
+    connect_to(&server).batch_execute("SET GLOBAL sql_mode = ORACLE").unwrap();
+    let ran = finish(tool_at(server.url(), &["run", "--once-per", "100y", "x", "true"]));
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    let listed = finish(tool_at(server.url(), &["jobs"]));
+    assert!(listed.stdout.contains("succeeded"), "{listed:?}");
 }
