@@ -11,7 +11,7 @@ use testkit::{
     world::*,
 };
 
-use crate::{fixture::*, run_as_job::Job};
+use crate::{fixture::*, login::url_of, run_as_job::Job};
 
 /// The backup lasts as long as the connection.
 fn back_up(database: &Database, mode: &str) -> DbConnection {
@@ -26,6 +26,18 @@ fn wait_until_blocked(database: &Database) {
     let query =
         format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = '{name}' AND STATE LIKE 'Waiting for table%'");
     wait_until("a query to wait for the backup", || number(&mut conn, &query) == Some(1));
+}
+
+#[test]
+fn the_reports_of_a_waiting_run_resume_after_a_failure() {
+    let server = private_server();
+    let mut root = connect_to(&server);
+    root.batch_execute("CREATE USER app WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON test.* TO app").unwrap();
+    assert_eq!(get_lock(&mut root, "x", 0), Some(1));
+    let run = Program::start(&mut tool_at(&url_of("app", server.url()), &["run", "--verbose", "x", "true"]));
+    run.stderr.wait_for("could not determine its holder");
+    root.batch_execute("ALTER USER app WITH MAX_USER_CONNECTIONS 10").unwrap();
+    run.stderr.wait_for("held for");
 }
 
 #[test]

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use diesel_named_lock::nonblocking::{NamedLock, operator::holders};
+use diesel_named_lock::{
+    SessionInfo,
+    nonblocking::{NamedLock, operator::holders},
+};
 use tokio::time::{Instant, sleep};
 
 use super::sql;
@@ -15,20 +18,18 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 ///
 /// It uses connections of its own, because the main one is waiting in the server's queue.
 pub async fn report(address: Address, lock: NamedLock) {
-    if let Err(failure) = report_for_ever(&address, &lock).await {
-        complain_aside(format!("waiting for `{}`; could not determine its holder: {}", lock.names()[0], failure.text));
-    }
-}
-
-async fn report_for_ever(address: &Address, lock: &NamedLock) -> Result<(), Failure> {
-    let start = Instant::now();
+    let (name, start) = (&lock.names()[0], Instant::now());
     let mut seen = (None, start);
-    let mut pause = FIRST_PAUSE;
+    let (mut pause, mut has_failed) = (FIRST_PAUSE, false);
     loop {
         sleep(pause).await;
-        let mut conn = address.connect_unless_denied().await?;
-        let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable)?;
-        sql::disconnect(conn).await;
+        pause = LONGEST_PAUSE.min(pause * 2);
+        let holders = query_holders(&address, &lock).await;
+        if !has_failed && let Err(failure) = &holders {
+            complain_aside(format!("waiting for `{name}`; could not determine its holder: {failure}"));
+        }
+        has_failed = holders.is_err();
+        let Ok(holders) = holders else { continue };
         let held = holders.first().map_or_else(String::new, |holder| {
             if seen.0 != Some(holder.connection_id) {
                 seen = (Some(holder.connection_id), Instant::now());
@@ -39,9 +40,15 @@ async fn report_for_ever(address: &Address, lock: &NamedLock) -> Result<(), Fail
             };
             format!("; held for {} or longer by {holder}{others}", seconds_since(seen.1))
         });
-        let _ = complain_aside(format!("waiting for `{}` for {}{held}", lock.names()[0], seconds_since(start))).await;
-        pause = LONGEST_PAUSE.min(pause * 2);
+        let _ = complain_aside(format!("waiting for `{name}` for {}{held}", seconds_since(start))).await;
     }
+}
+
+async fn query_holders(address: &Address, lock: &NamedLock) -> Result<Vec<SessionInfo>, Failure> {
+    let mut conn = address.connect_unless_denied().await?;
+    let holders = holders(&mut conn, lock).await.map_err(Failure::unavailable);
+    sql::disconnect(conn).await;
+    holders
 }
 
 fn seconds_since(start: Instant) -> humantime::FormattedDuration {
