@@ -21,7 +21,7 @@ slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 # test what the client does with the results.
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
-    "cli outages:: authentication::" "fence tokens:: checks::"
+    "cli outages:: authentication:: challenges::" "fence tokens:: checks::"
     "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
 )

@@ -5,14 +5,21 @@ use testkit::world::*;
 
 use crate::{fixture::*, login::url_of};
 
+fn is_one_of(releases: &[&str]) -> bool {
+    releases.iter().any(|release| server().version().starts_with(release))
+}
+
+pub fn has_parsec() -> bool {
+    !is_one_of(&["10.", "11.4"])
+}
+
 /// Returns how an account is identified, the library with its plugin, and whether the password `right` logs in.
 fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
-    let is_before = |releases: &[&str]| releases.iter().any(|old| server().version().starts_with(old));
     let mut plugins = Vec::new();
     if is_mysql() {
         plugins.push(("WITH sha256_password BY 'right'", None, false));
         plugins.push(("WITH auth_socket", Some("PLUGIN auth_socket SONAME 'auth_socket.so'"), false));
-        plugins.extend(is_before(&["5.7", "8.0"]).then_some(("WITH mysql_native_password BY 'right'", None, true)));
+        plugins.extend(is_one_of(&["5.7", "8.0"]).then_some(("WITH mysql_native_password BY 'right'", None, true)));
         plugins.extend((!is_mysql_5_7()).then_some(("WITH caching_sha2_password BY 'right'", None, true)));
         return plugins;
     }
@@ -23,7 +30,7 @@ fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
         ("VIA ed25519 USING PASSWORD('right')", Some("SONAME 'auth_ed25519'"), true),
         ("VIA unix_socket OR ed25519 USING PASSWORD('right')", None, true),
     ]);
-    if !is_before(&["10.", "11.4"]) {
+    if has_parsec() {
         plugins.push(("VIA parsec USING PASSWORD('right')", Some("SONAME 'auth_parsec'"), true));
         plugins.push(("VIA parsec USING PASSWORD('right') OR ed25519 USING PASSWORD('other')", None, true));
     }

@@ -6,6 +6,7 @@
 mod authentication;
 mod breaking;
 mod certificates;
+mod challenges;
 mod credential_files;
 mod cron;
 mod descendants;

@@ -21,7 +21,7 @@ use crate::{fixture::*, login::url_of, terminal::Terminal};
 const COLUMNS: u16 = 100;
 
 /// The program on a terminal of so many lines.
-struct Top {
+pub struct Top {
     terminal: Terminal,
     program: Program,
     lines: u16,
@@ -33,11 +33,15 @@ impl Top {
         Self::start_at(server.url(), lines)
     }
 
-    fn start_at(url: &str, lines: u16) -> Self {
+    pub fn start_at(url: &str, lines: u16) -> Self {
         let mut command = tool_at(url, &["top"]);
         command.env("TERM", "xterm-256color");
         let (terminal, program) = Terminal::start_sized(&command, lines, COLUMNS);
         Self { terminal, program, lines, columns: COLUMNS }
+    }
+
+    pub fn times_drawn(&self, text: &str) -> usize {
+        self.program.stdout.to_string().matches(text).count()
     }
 
     fn screen(&self) -> vt100::Parser {
@@ -255,12 +259,11 @@ fn it_does_not_repeat_a_password_that_was_refused() {
     root.batch_execute("CREATE USER viewer IDENTIFIED BY 'old'; GRANT SELECT, PROCESS ON *.* TO viewer").unwrap();
     let proxy = Proxy::to(&server);
     let top = Top::start_at(&url_of("viewer:old", proxy.url()), 24);
-    let drawn = |text| top.program.stdout.to_string().matches(text).count();
     // The first screen comes from another connection than the refreshes.
-    wait_until("a refresh", || drawn("lock 00") > 1);
+    wait_until("a refresh", || top.times_drawn("lock 00") > 1);
     root.batch_execute("ALTER USER viewer IDENTIFIED BY 'new'").unwrap();
     let before = session_status(root, "Aborted_connects");
     proxy.close();
-    wait_until("several failed refreshes", || drawn("restart with a valid password") > 3);
+    wait_until("several failed refreshes", || top.times_drawn("restart with a valid password") > 3);
     assert_eq!(session_status(root, "Aborted_connects") - before, 1);
 }

@@ -16,7 +16,11 @@ use diesel_async::AsyncMysqlConnection;
 use mysql_async::{Conn, DriverError, IoError, Opts, OptsBuilder};
 use tokio::time::{sleep, timeout};
 
-use super::{Address, tls};
+use super::{
+    Address,
+    challenge::{Plugin, retry_after_panic},
+    tls,
+};
 use crate::failure::Failure;
 
 /// The time limit of each step, for a host that does not respond.
@@ -66,8 +70,8 @@ impl Address {
         self.try_passwords(left).await
     }
 
-    /// For connections that are opened again and again. Instead of repeating a password that was refused, it returns
-    /// the earlier error.
+    /// For connections that are opened again and again. Instead of repeating a password that counts as wrong, it
+    /// returns the earlier error.
     pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
         self.try_passwords(None).await
     }
@@ -88,7 +92,7 @@ impl Address {
     }
 
     async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
-        let conn = self.log_in(opts).await.map_err(|error| {
+        let conn = retry_after_panic(opts, || self.log_in(opts)).await.map_err(|error| {
             // The driver's error does not name a file that it can't read.
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
@@ -99,6 +103,7 @@ impl Address {
                 },
             }
         })?;
+        self.passwords().plugin = Plugin::of(&conn);
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
     }
 

@@ -1,5 +1,6 @@
 //! Which server is meant, and with which password.
 
+mod challenge;
 mod connect;
 mod env_file;
 mod option_file;

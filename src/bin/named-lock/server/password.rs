@@ -6,36 +6,38 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ConnectError, text_file::TextFile};
+use super::{ConnectError, challenge::Plugin, text_file::TextFile};
 use crate::failure::Failure;
 
 type Password = Option<String>;
 
-/// A server may block an account after a few failed logins in a row, so no password is sent twice among them.
+/// A server may block an account after a few failed logins in a row, so a password is repeated among them only if its
+/// refusal may be the fault of the driver.
 #[derive(Default)]
 pub struct Passwords {
     pub file: Option<PathBuf>,
+    pub plugin: Plugin,
     /// The password of the last successful login. It still works if the file was changed before the server.
     accepted: Password,
     /// The latest refusals in a row.
-    refused: HashMap<Password, ConnectError>,
+    refused: HashMap<Password, Vec<ConnectError>>,
     has_succeeded_since: bool,
 }
 
 impl Passwords {
-    /// Returns the password to try, or the earlier error if each was refused. `given` is the one from the start.
+    /// Returns the password to try, or the earlier error if each counts as wrong. `given` is the one from the start.
     pub fn next(&self, given: Option<&str>) -> Result<Password, ConnectError> {
         // A pipe can't be read twice, and an empty file is being rewritten.
         let in_file = self.file.as_deref().filter(|file| file.is_file()).and_then(|file| read(file).ok());
         let in_file = in_file.filter(|password| !password.is_empty());
         let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| given.map(str::to_owned));
-        match self.refused.get(&newest) {
-            None => Ok(newest),
-            Some(_) if self.accepted.is_some() && !self.refused.contains_key(&self.accepted) => {
-                Ok(self.accepted.clone())
-            }
-            Some(error) => Err(error.clone()),
+        let limit = self.plugin.max_refusals(newest.as_deref());
+        let refusals = |password| self.refused.get(password).map_or(0, Vec::len).min(limit);
+        // The two passwords take turns, because a success with either ends the failures in a row.
+        if self.accepted.is_some() && refusals(&self.accepted) < refusals(&newest) {
+            return Ok(self.accepted.clone());
         }
+        if refusals(&newest) < limit { Ok(newest) } else { Err(self.refused[&newest][0].clone()) }
     }
 
     /// Returns whether the next password replaces one that has worked.
@@ -44,6 +46,7 @@ impl Passwords {
     }
 
     pub fn accept(&mut self, password: Password) {
+        self.refused.remove(&password);
         (self.accepted, self.has_succeeded_since) = (password, true);
     }
 
@@ -52,7 +55,7 @@ impl Passwords {
             // The server has changed, perhaps to a password that it refused before.
             self.forget_refusals();
         }
-        self.refused.insert(password, error);
+        self.refused.entry(password).or_default().push(error);
     }
 
     pub fn forget_refusals(&mut self) {

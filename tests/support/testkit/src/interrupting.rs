@@ -220,7 +220,7 @@ fn greet(server: &mut impl Read, client: &mut impl Write) -> io::Result<u32> {
 }
 
 /// With its head.
-fn read_packet(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+pub(crate) fn read_packet(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut packet = vec![0; 4];
     stream.read_exact(&mut packet)?;
     let length = u32::from_le_bytes([packet[0], packet[1], packet[2], 0]) as usize;

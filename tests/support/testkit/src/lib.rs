@@ -1,6 +1,7 @@
 //! What the test programs share.
 
 pub mod backend;
+pub mod challenges;
 pub mod child;
 pub mod clusters;
 pub mod database;

@@ -220,7 +220,7 @@ fn is_timeout(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
-fn address(server: &Server) -> SocketAddr {
+pub(crate) fn address(server: &Server) -> SocketAddr {
     let authority = server.tcp_url().split(['@', '/']).nth(3);
     authority.and_then(|authority| authority.parse().ok()).expect("an IP address and a port in the server's URL")
 }

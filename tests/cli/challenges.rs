@@ -1,0 +1,110 @@
+//! Logins by ed25519 and PARSEC whose challenge ends in a zero byte, which the driver drops.
+
+use std::fs;
+
+use diesel::{MysqlConnection, connection::SimpleConnection};
+use diesel_async::{AsyncConnection, AsyncMysqlConnection};
+use tempfile::NamedTempFile;
+use testkit::{challenges::ChallengeRelay, program::Program, world::*};
+
+use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
+
+/// Runs `test` with the account `app:right` of each plugin, and a session of root that holds the lock `held`.
+fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
+    if is_mysql() {
+        return skip("MariaDB");
+    }
+    for plugin in ["ed25519"].into_iter().chain(has_parsec().then_some("parsec")) {
+        println!("with {plugin}");
+        let server = private_server();
+        let mut root = connect_to(&server);
+        let_locks_be_listed(&mut root);
+        root.batch_execute(&format!(
+            "INSTALL SONAME 'auth_{plugin}'; CREATE USER app IDENTIFIED VIA {plugin} USING PASSWORD('right');
+             GRANT SELECT, PROCESS ON *.* TO app; DO GET_LOCK('held', 0)"
+        ))
+        .unwrap();
+        test(plugin, &ChallengeRelay::to(&server), root);
+    }
+}
+
+/// When this fails with a new driver, the workaround and its line in `deployments.md` can go.
+#[test]
+fn the_driver_alone_fails_such_a_login() {
+    with_each_plugin(|_, relay, _| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        relay.end_in_zero(1);
+        for succeeds in [false, true] {
+            let url = url_of("app:right", relay.url());
+            let login = runtime.spawn(async move { AsyncMysqlConnection::establish(&url).await });
+            assert_eq!(matches!(runtime.block_on(login), Ok(Ok(_))), succeeds);
+        }
+    });
+}
+
+#[test]
+fn a_first_login_with_a_password_is_retried_once() {
+    with_each_plugin(|_, relay, _| {
+        for (account, zeros, status, logins) in
+            [("app:right", 0, 0, 1), ("app:right", 1, 0, 2), ("app:wrong", 0, 69, 2), ("app", 0, 69, 1)]
+        {
+            let before = relay.logins();
+            relay.end_in_zero(zeros);
+            let ran = finish(tool_at(&url_of(account, relay.url()), &["run", "-w", "1h", "x", "true"]));
+            assert_eq!((ran.status, relay.logins() - before), (status, logins), "{account}: {}", ran.stderr);
+            assert_eq!(ran.stderr.is_empty(), status == 0, "{}", ran.stderr);
+        }
+    });
+}
+
+#[test]
+fn top_reconnects_each_time_and_gives_up_only_an_outdated_password() {
+    with_each_plugin(|plugin, relay, mut root| {
+        let top = Top::start_at(&url_of("app:right", relay.url()), 24);
+        // The first screen comes from another connection than the refreshes.
+        wait_until("a refresh", || top.times_drawn("held") > 1);
+        for name in ["first", "second"] {
+            relay.end_in_zero(2);
+            root.batch_execute(&format!("KILL USER app; DO GET_LOCK('{name}', 0)")).unwrap();
+            wait_until("the new lock", || top.times_drawn(name) > 0);
+        }
+        let before = relay.logins();
+        root.batch_execute("SET PASSWORD FOR app = PASSWORD('new'); KILL USER app").unwrap();
+        wait_until("several failed refreshes", || top.times_drawn("restart with a valid password") > 3);
+        assert_eq!(relay.logins() - before, if plugin == "ed25519" { 3 } else { 1 });
+    });
+}
+
+#[test]
+fn a_file_that_changes_before_the_server_costs_no_two_failures_in_a_row() {
+    with_each_plugin(|_, relay, mut root| {
+        root.batch_execute("SET GLOBAL max_password_errors = 2").unwrap();
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, "right").unwrap();
+        let arguments = ["run", "--verbose", "-w1h", "--password-file", file.path().to_str().unwrap(), "held", "true"];
+        let mut run = Program::start(&mut tool_at(&url_of("app", relay.url()), &arguments));
+        run.stderr.wait_for("held for");
+        fs::write(&file, "new").unwrap();
+        root.batch_execute("KILL USER app").unwrap();
+        run.stderr.wait_for("retrying");
+        drop(root);
+        assert_eq!(run.status(), 0, "{}", run.stderr);
+    });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_standby_keeps_probing() {
+        with_each_plugin(|_, relay, root| {
+            let mut run = Program::start(&mut tool_at(&url_of("app:right", relay.url()), &["run", "held", "true"]));
+            wait_until("the first login", || relay.logins() > 0);
+            relay.end_in_zero(2);
+            wait_until("a probe with two retries, and the next probe", || relay.logins() >= 5);
+            drop(root);
+            let ended = run.finish();
+            assert_eq!((ended.status, &*ended.stderr), (0, ""));
+        });
+    }
+}

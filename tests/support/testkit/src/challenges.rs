@@ -1,0 +1,88 @@
+//! A relay that chooses among the random challenges with which MariaDB begins a login by ed25519 or PARSEC.
+
+use std::{
+    io::{self, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
+    thread,
+};
+
+use test_server::Server;
+
+use crate::{interrupting::read_packet, proxy::address};
+
+/// No challenge that passes it ends in a zero byte, unless the test asks for that.
+pub struct ChallengeRelay {
+    url: String,
+    logins: Arc<Logins>,
+}
+
+#[derive(Default)]
+struct Logins {
+    count: AtomicU32,
+    zero_until: AtomicU32,
+}
+
+impl ChallengeRelay {
+    pub fn to(server: &Server) -> Self {
+        let (listener, upstream) = (TcpListener::bind(("127.0.0.1", 0)).expect("a free port"), address(server));
+        let own = listener.local_addr().expect("an address");
+        let url = server.tcp_url().replace(&upstream.to_string(), &own.to_string());
+        let logins = Arc::new(Logins::default());
+        let relay = Self { url, logins: logins.clone() };
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let ends_in_zero = logins.zero_until.load(SeqCst) > logins.count.fetch_add(1, SeqCst);
+                thread::spawn(move || {
+                    let Ok(server) = draw_challenge(&client, upstream, ends_in_zero) else { return };
+                    thread::scope(|scope| {
+                        scope.spawn(|| pump(&server, &client));
+                        pump(&client, &server);
+                    });
+                });
+            }
+        });
+        relay
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns how many logins have begun.
+    pub fn logins(&self) -> u32 {
+        self.logins.count.load(SeqCst)
+    }
+
+    /// Lets the next `times` challenges end in a zero byte.
+    pub fn end_in_zero(&self, times: u32) {
+        self.logins.zero_until.store(self.logins() + times, SeqCst);
+    }
+}
+
+/// Repeats the client's first packet on new connections, and returns the first one whose challenge fits.
+fn draw_challenge(mut client: &TcpStream, upstream: SocketAddr, ends_in_zero: bool) -> io::Result<TcpStream> {
+    let mut server = TcpStream::connect(upstream)?;
+    client.write_all(&read_packet(&mut server)?)?;
+    let first = read_packet(&mut client)?;
+    loop {
+        server.write_all(&first)?;
+        let response = read_packet(&mut server)?;
+        let is_challenge = response[4] == 0xfe;
+        if !is_challenge || response.ends_with(&[0]) == ends_in_zero {
+            return client.write_all(&response).map(|()| server);
+        }
+        // Unless the server closes each connection first, they could add up to its limit.
+        server.shutdown(Shutdown::Write)?;
+        io::copy(&mut server, &mut io::sink())?;
+        server = TcpStream::connect(upstream)?;
+        read_packet(&mut server)?;
+    }
+}
+
+fn pump(mut from: &TcpStream, mut to: &TcpStream) {
+    let _ = (to.set_nodelay(true), io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both));
+}
