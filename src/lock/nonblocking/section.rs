@@ -43,6 +43,7 @@ pub(crate) struct AcquireFailure<P: AsyncAccess> {
 }
 
 /// Acquires the locks.
+#[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(crate) async fn begin<P: AsyncAccess>(
     conn: P,
     names: Names,
@@ -51,6 +52,7 @@ pub(crate) async fn begin<P: AsyncAccess>(
     begin_on(CloseOnDrop::new(Closable::new(conn), Hold::new(names)), request).await
 }
 
+#[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(crate) async fn begin_on<P: AsyncAccess>(
     mut armed: CloseOnDrop<P>,
     request: Request,

@@ -43,6 +43,7 @@ type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
 pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
 
 /// Acquires the locks. If this future is dropped, a task may take `turns` and continue.
+#[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: &Arc<Shared<P, DB>>,
     conn: P::Connection,

@@ -33,7 +33,7 @@ pub enum Violation {
 pub fn overlaps(sections: &[Section], is_exclusive: impl Fn(Outcome) -> bool) -> Vec<(Section, Section)> {
     let stay = |section: &Section| {
         let counts = section.outcome().is_some_and(&is_exclusive);
-        Some((section.began?, section.over?, *section)).filter(|_| counts)
+        counts.then_some((section.began?, section.over?, *section))
     };
     let mut stays: Vec<(Nanos, Nanos, Section)> = sections.iter().filter_map(stay).collect();
     stays.sort_unstable_by_key(|(began, over, _)| (*began, *over));

@@ -56,7 +56,7 @@ impl State {
     pub fn hear_ping(&mut self, scenario: &Scenario, client: Client, node: usize, sent: Tick) {
         let process = &mut self.clients[client];
         process.links[node].order = Pending::Nothing;
-        self.hear_response(client, node, Some(sent).filter(|_| !scenario.has(Flaw::OldResponsesProve)));
+        self.hear_response(client, node, (!scenario.has(Flaw::OldResponsesProve)).then_some(sent));
     }
 
     /// What the driver makes of a response that the lock is held. `None`: the query was sent just now.

@@ -42,7 +42,7 @@ struct Shared {
     /// Only commands whose SQL contains this.
     sql: Mutex<String>,
     effect: Mutex<Effect>,
-    left: AtomicU32,
+    left: Mutex<u32>,
     interrupted: AtomicU32,
 }
 
@@ -106,7 +106,7 @@ impl InterruptingProxy {
         sql.clone_into(&mut lock(&self.shared.sql));
         *lock(&self.shared.effect) = effect;
         self.shared.interrupted.store(0, Ordering::SeqCst);
-        self.shared.left.store(times, Ordering::SeqCst);
+        *lock(&self.shared.left) = times;
     }
 
     /// How many of them were interrupted.
@@ -170,10 +170,12 @@ impl Shared {
     }
 
     fn interrupts(&self, sql: &str, is_prepare: bool) -> bool {
+        let mut left = lock(&self.left);
         let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
             && sql.contains(lock(&self.sql).as_str())
-            && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
+            && *left > 0;
         if interrupts {
+            *left -= 1;
             self.interrupted.fetch_add(1, Ordering::SeqCst);
         }
         interrupts
