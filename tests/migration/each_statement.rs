@@ -2,22 +2,27 @@
 
 use std::fs;
 
-use diesel::connection::SimpleConnection;
+use diesel::{Connection, connection::SimpleConnection};
 use diesel_migrations::MigrationHarness;
 use diesel_named_lock::migration::{MigrationError, MigrationExt};
 use tempfile::TempDir;
-use testkit::{backend::DbConnection, refusals::refusals, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, refusals::refusals, world::*};
 
 use crate::fixture::*;
 
-const CHANGES_SESSION: &str = "SET foreign_key_checks = 0; LOCK TABLES steps WRITE, __diesel_schema_migrations WRITE";
+/// Restoring the session unlocks its tables, which commits. So only the first change shows a missing commit.
+const SESSION_CHANGES: [&str; 2] = [
+    "SET foreign_key_checks = 0",
+    "SET foreign_key_checks = 0; LOCK TABLES steps WRITE, __diesel_schema_migrations WRITE",
+];
 
 /// A success of `migrate` must have run the migration `ups` times, and reverted it `downs` times.
 fn assert_a_success_is_committed(
+    change: &str,
     [ups, downs]: [u8; 2],
     migrate: impl Fn(&mut DbConnection, &TempDir) -> Result<(), MigrationError>,
 ) {
-    let [up, down] = ["ups", "downs"].map(|count| format!("{CHANGES_SESSION}; UPDATE steps SET {count} = {count} + 1"));
+    let [up, down] = ["ups", "downs"].map(|count| format!("{change}; UPDATE steps SET {count} = {count} + 1"));
     let (database, folder) = (database(), migrations(&[("1_one", &up, &down)]));
     // Then only the crate commits, and not Diesel.
     fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
@@ -47,21 +52,41 @@ fn assert_a_success_is_committed(
 
 #[test]
 fn a_migration_that_has_run_is_recorded() {
-    assert_a_success_is_committed([1, 0], |conn, folder| {
-        conn.run_pending_migrations_locked(source(folder), SOON).map(drop)
-    });
+    for change in SESSION_CHANGES {
+        assert_a_success_is_committed(change, [1, 0], |conn, folder| {
+            conn.run_pending_migrations_locked(source(folder), SOON).map(drop)
+        });
+    }
 }
 
 #[test]
 fn a_migration_that_was_reverted_is_not_recorded() {
-    assert_a_success_is_committed([0, 1], |conn, folder| {
-        conn.revert_last_migration_locked(source(folder), SOON).map(drop)
-    });
+    for change in SESSION_CHANGES {
+        assert_a_success_is_committed(change, [0, 1], |conn, folder| {
+            conn.revert_last_migration_locked(source(folder), SOON).map(drop)
+        });
+    }
 }
 
 #[test]
 fn a_migration_that_was_redone_has_run_both_ways() {
-    assert_a_success_is_committed([1, 1], |conn, folder| {
-        conn.redo_last_migration_locked(source(folder), SOON).map(drop)
-    });
+    for change in SESSION_CHANGES {
+        assert_a_success_is_committed(change, [1, 1], |conn, folder| {
+            conn.redo_last_migration_locked(source(folder), SOON).map(drop)
+        });
+    }
+}
+
+/// The sweeps would miss this error if it were ignored, because Diesel's harness reads its records after a
+/// `CREATE TABLE`, which happens to commit them.
+#[test]
+fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
+    let (database, folder) = (database(), migrations(&[("1_one", "SET autocommit = 0", "DO 0")]));
+    fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
+    let proxy = InterruptingProxy::to(&database.tcp_url());
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
+    proxy.interrupt(u32::MAX, "COMMIT");
+    let result = conn.run_pending_migrations_locked(source(&folder), SOON);
+    assert!(matches!(result, Err(MigrationError::Failed { .. })), "{result:?}");
+    assert!(database.connect().applied_migrations().unwrap().is_empty());
 }

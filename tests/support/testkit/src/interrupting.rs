@@ -102,6 +102,11 @@ impl InterruptingProxy {
         self.start(times, sql, Effect::FindsNoRow);
     }
 
+    /// Interrupts no more commands, and keeps the count.
+    pub(crate) fn stop(&self) {
+        *lock(&self.shared.left) = 0;
+    }
+
     fn start(&self, times: u32, sql: &str, effect: Effect) {
         sql.clone_into(&mut lock(&self.shared.sql));
         *lock(&self.shared.effect) = effect;

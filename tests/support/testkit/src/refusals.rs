@@ -15,6 +15,9 @@ use diesel::{
 
 use crate::{backend::DbConnection, hooks::before_each_statement, interrupting::InterruptingProxy};
 
+/// Both probes of the statement cache contain this. With a cache, Diesel reports the second but sends the first again.
+const PROBE: &str = "@diesel_named_lock_probe";
+
 /// One run of an operation, in which one of its statements fails.
 #[derive(Clone)]
 pub struct Refusal {
@@ -35,7 +38,8 @@ pub fn refusals(tcp_url: &str) -> impl Iterator<Item = Refusal> + use<> {
         iter::from_fn(move || {
             let was_refused = last.refused.load(SeqCst);
             assert!(was_refused || last.number > 1, "the operation has sent no statement");
-            last.end();
+            assert!(last.number == 0 || last.proxy.interrupted() > 0, "the proxy has not recognised the statement");
+            last.proxy.stop();
             last = Refusal { number: last.number + 1, refused: Arc::default(), ..last.clone() };
             was_refused.then(|| last.clone())
         })
@@ -63,11 +67,7 @@ impl Refusal {
     /// Ends the operation: later statements neither count nor fail.
     pub fn finish(&self, conn: &mut DbConnection) {
         conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
-        self.end();
-    }
-
-    fn end(&self) {
-        self.proxy.interrupt(0, "");
+        self.proxy.stop();
     }
 
     fn settings(&self) -> String {
@@ -82,7 +82,7 @@ impl Refusal {
             if sent == *number {
                 let sql = sql.split(" -- binds").next().unwrap_or(sql);
                 println!("autocommit is {autocommit}, and statement {number} fails {times} times: {sql:.100}");
-                proxy.interrupt(*times, sql);
+                proxy.interrupt(*times, if sql.contains(PROBE) { PROBE } else { sql });
                 refused.store(true, SeqCst);
             }
         })
