@@ -30,6 +30,7 @@
 //! With the lock that `MigrationExt` acquires, and a harness that prints:
 //!
 //! ```no_run
+//! # use std::time::Duration;
 //! # use diesel::MysqlConnection;
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
 //! use diesel_migrations::HarnessWithOutput;
@@ -37,7 +38,7 @@
 //!
 //! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //! # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//! migration::database_lock(conn)?.run(conn, |conn| {
+//! migration::database_lock(conn)?.timeout(Duration::from_secs(600)).run(conn, |conn| {
 //!     migration::run_pending(&mut HarnessWithOutput::write_to_stdout(conn), MIGRATIONS)
 //! })?;
 //! # Ok(())
@@ -334,7 +335,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// # fn run(conn: &mut MysqlConnection) -> Result<(), Box<dyn std::error::Error>> {
 /// let lock = migration::database_lock(conn)?.idle_limit(Duration::from_secs(600));
-/// lock.run(conn, |conn| migration::run_pending(conn, MIGRATIONS))?;
+/// lock.timeout(Duration::from_secs(600)).run(conn, |conn| migration::run_pending(conn, MIGRATIONS))?;
 /// # Ok(())
 /// # }
 /// ```

@@ -58,6 +58,19 @@ fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
 }
 
 #[test]
+fn max_attempts_limits_the_threads_of_work_that_hangs() {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let job = SingletonJob::new("shop:report").unwrap().per_database().once_for("today").max_attempts(3);
+    let has_hung = [(); 5].map(|()| {
+        let (_hanging, never) = mpsc::channel::<()>();
+        run_for_at_most(Duration::from_millis(10), &job, &mut conn, move |_| Ok(never.recv()?)).is_err()
+    });
+    assert_eq!(has_hung, [true, true, true, false, false]);
+}
+
+#[test]
 fn the_service_retries_its_job_after_a_failed_query() {
     assert_no_hang(|| {
         let database = database();
