@@ -7,6 +7,7 @@ on:
   # A new release of a dependency can break the build without any change here.
   schedule:
     - cron: "17 4 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -22,14 +23,23 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - run: tests/run
-      - run: rustup component add clippy rustfmt
-      - run: cargo fmt --all --check
-      - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
       - run: cargo test --package diesel-named-lock --package test-server --all-features --lib --bins
       - run: cargo test --package diesel-named-lock --package test-server --all-features --doc
 
+  lints:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    # Each new Rust adds lints, which would fail this job without any change here.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v6
+      - run: bash -ec '. tests/setup.sh; need_client_library'
+      - run: rustup component add clippy rustfmt
+      - run: cargo fmt --all --check
+      - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
+
   newest-servers:
-    if: github.event_name == 'schedule'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
@@ -48,7 +58,10 @@ jobs:
         options: --health-cmd "bash -c '</dev/tcp/127.0.0.1/3306'" --health-interval 5s --health-retries 60
     steps:
       - uses: actions/checkout@v6
-      - run: tests/run --url mysql://root@127.0.0.1:3306/test
+      # The image has Debian's libmariadb, which is tested, unlike the runner's libmysqlclient.
+      - run: >-
+          docker run --init --network host --volume "$PWD:/src" --workdir /src rust:bookworm
+          tests/run --url mysql://root@127.0.0.1:3306/test
 
   newest-dependencies:
     strategy:
