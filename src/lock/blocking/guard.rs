@@ -251,7 +251,7 @@ impl<C: AnyConnection> DerefMut for NamedLockGuard<C> {
 impl<C: AnyConnection> Drop for NamedLockGuard<C> {
     fn drop(&mut self) {
         let Some(held_lock) = self.held_lock.take() else { return };
-        // During a panic, `begun` releases when it is dropped, and never panics again.
+        // During a panic, `held_lock` releases when it is dropped, and never panics again.
         if !thread::panicking() {
             let _ = held_lock.finish(());
         }
