@@ -60,7 +60,7 @@ fn a_first_login_with_a_password_is_retried_once() {
 #[test]
 fn top_reconnects_each_time_and_gives_up_only_an_outdated_password() {
     with_each_plugin(|plugin, relay, mut root| {
-        let top = Top::start_at(&url_of("app:right", relay.url()), 24);
+        let top = Top::start_with(tool_at(&url_of("app:right", relay.url()), &["top"]), 24);
         // The first screen comes from another connection than the refreshes.
         wait_until("a refresh", || top.times_drawn("held") > 1);
         for name in ["first", "second"] {
@@ -76,19 +76,22 @@ fn top_reconnects_each_time_and_gives_up_only_an_outdated_password() {
 }
 
 #[test]
-fn a_file_that_changes_before_the_server_costs_no_two_failures_in_a_row() {
+fn a_password_that_the_server_does_not_have_yet_is_not_tried_twice_in_a_row() {
     with_each_plugin(|_, relay, mut root| {
-        root.batch_execute("SET GLOBAL max_password_errors = 2").unwrap();
         let file = NamedTempFile::new().unwrap();
         fs::write(&file, "right").unwrap();
-        let arguments = ["run", "--verbose", "-w1h", "--password-file", file.path().to_str().unwrap(), "held", "true"];
-        let mut run = Program::start(&mut tool_at(&url_of("app", relay.url()), &arguments));
-        run.stderr.wait_for("held for");
+        let arguments = ["top", "--password-file", file.path().to_str().unwrap()];
+        let top = Top::start_with(tool_at(&url_of("app", relay.url()), &arguments), 24);
+        wait_until("a refresh", || top.times_drawn("held") > 1);
         fs::write(&file, "new").unwrap();
-        root.batch_execute("KILL USER app").unwrap();
-        run.stderr.wait_for("retrying");
-        drop(root);
-        assert_eq!(run.status(), 0, "{}", run.stderr);
+        // Besides the new password and the success, only the challenge that ends in zero may cost a login.
+        for (name, zeros) in [("first", 0), ("second", 1)] {
+            let before = relay.logins();
+            relay.end_in_zero(zeros);
+            root.batch_execute(&format!("KILL USER app; DO GET_LOCK('{name}', 0)")).unwrap();
+            wait_until("the new lock", || top.times_drawn(name) > 0);
+            assert!(relay.logins() - before <= 2 + zeros, "{name}: {} logins", relay.logins() - before);
+        }
     });
 }
 

@@ -1,6 +1,6 @@
 //! `top`, on a terminal.
 
-use std::{num::NonZeroU16, thread};
+use std::{num::NonZeroU16, process::Command, thread};
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
@@ -30,11 +30,10 @@ pub struct Top {
 
 impl Top {
     fn start(server: &Server, lines: u16) -> Self {
-        Self::start_at(server.url(), lines)
+        Self::start_with(tool_at(server.url(), &["top"]), lines)
     }
 
-    pub fn start_at(url: &str, lines: u16) -> Self {
-        let mut command = tool_at(url, &["top"]);
+    pub fn start_with(mut command: Command, lines: u16) -> Self {
         command.env("TERM", "xterm-256color");
         let (terminal, program) = Terminal::start_sized(&command, lines, COLUMNS);
         Self { terminal, program, lines, columns: COLUMNS }
@@ -258,7 +257,7 @@ fn it_does_not_repeat_a_password_that_was_refused() {
     let root = &mut testkit::clusters::connect_to(&server);
     root.batch_execute("CREATE USER viewer IDENTIFIED BY 'old'; GRANT SELECT, PROCESS ON *.* TO viewer").unwrap();
     let proxy = Proxy::to(&server);
-    let top = Top::start_at(&url_of("viewer:old", proxy.url()), 24);
+    let top = Top::start_with(tool_at(&url_of("viewer:old", proxy.url()), &["top"]), 24);
     // The first screen comes from another connection than the refreshes.
     wait_until("a refresh", || top.times_drawn("lock 00") > 1);
     root.batch_execute("ALTER USER viewer IDENTIFIED BY 'new'").unwrap();

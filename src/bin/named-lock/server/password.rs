@@ -32,12 +32,13 @@ impl Passwords {
         let in_file = in_file.filter(|password| !password.is_empty());
         let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| given.map(str::to_owned));
         let limit = self.plugin.max_refusals(newest.as_deref());
-        let refusals = |password| self.refused.get(password).map_or(0, Vec::len).min(limit);
-        // The two passwords take turns, because a success with either ends the failures in a row.
-        if self.accepted.is_some() && refusals(&self.accepted) < refusals(&newest) {
+        let Some(refusals) = self.refused.get(&newest) else { return Ok(newest) };
+        // The old password goes before each retry of the new one, because a success ends the failures in a row.
+        let old_refusals = self.refused.get(&self.accepted).map_or(0, Vec::len);
+        if self.accepted.is_some() && old_refusals < limit && old_refusals <= refusals.len() {
             return Ok(self.accepted.clone());
         }
-        if refusals(&newest) < limit { Ok(newest) } else { Err(self.refused[&newest][0].clone()) }
+        if refusals.len() < limit { Ok(newest) } else { Err(refusals[0].clone()) }
     }
 
     /// Returns whether the next password replaces one that has worked.
