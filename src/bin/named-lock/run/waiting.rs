@@ -23,13 +23,15 @@ pub async fn report(address: Address, lock: NamedLock) {
     let (mut pause, mut has_failed) = (FIRST_PAUSE, false);
     loop {
         sleep(pause).await;
-        pause = LONGEST_PAUSE.min(pause * 2);
+        pause *= 2;
         let holders = query_holders(&address, &lock).await;
         if !has_failed && let Err(failure) = &holders {
             complain_aside(format!("waiting for `{name}`; could not determine its holder: {failure}"));
         }
         has_failed = holders.is_err();
         let Ok(holders) = holders else { continue };
+        // Only a success limits the pause, because the server blocks a host after too many abandoned handshakes.
+        pause = pause.min(LONGEST_PAUSE);
         let held = holders.first().map_or_else(String::new, |holder| {
             if seen.0 != Some(holder.connection_id) {
                 seen = (Some(holder.connection_id), Instant::now());
