@@ -32,12 +32,14 @@ fn wait_until_blocked(database: &Database) {
 fn the_reports_of_a_waiting_run_resume_after_a_failure() {
     let server = private_server();
     let mut root = connect_to(&server);
-    root.batch_execute("CREATE USER app WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON test.* TO app").unwrap();
+    root.batch_execute("CREATE USER app; GRANT SELECT ON test.* TO app").unwrap();
     assert_eq!(get_lock(&mut root, "x", 0), Some(1));
     let run = Program::start(&mut tool_at(&url_of("app", server.url()), &["run", "--verbose", "x", "true"]));
-    run.stderr.wait_for("could not determine its holder");
-    root.batch_execute("ALTER USER app WITH MAX_USER_CONNECTIONS 10").unwrap();
     run.stderr.wait_for("held for");
+    root.batch_execute("ALTER USER app ACCOUNT LOCK").unwrap();
+    run.stderr.wait_for("could not determine its holder");
+    root.batch_execute("ALTER USER app ACCOUNT UNLOCK").unwrap();
+    wait_until("another report", || run.stderr.to_string().lines().last().unwrap().contains("held for"));
 }
 
 #[test]
