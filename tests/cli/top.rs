@@ -10,15 +10,17 @@ use diesel_named_lock::{
 use rustix::process::Signal;
 use test_server::Server;
 use testkit::{
+    interrupting::InterruptingProxy,
     program::Program,
     proxy::Proxy,
     round_trips::session_status,
-    world::{id, wait_until},
+    world::{id, is_mysql, wait_until},
 };
 
 use crate::{fixture::*, login::url_of, terminal::Terminal};
 
 const COLUMNS: u16 = 100;
+const OVERDUE: &str = "NOT UP TO DATE: no refresh";
 
 /// The program on a terminal of so many lines.
 pub struct Top {
@@ -248,6 +250,51 @@ fn it_lives_on_while_the_server_is_away() {
     top.wait_for(&["named locks: 0"]);
     top.terminal.type_in("q");
     top.assert_leaves_the_terminal_as_it_was();
+}
+
+fn top_behind_a_proxy(server: &Server) -> (Top, InterruptingProxy) {
+    let proxy = InterruptingProxy::to(server.tcp_url());
+    let top = Top::start_with(tool_at(proxy.url(), &["top"]), 24);
+    top.wait_for(&["lock 00"]);
+    (top, proxy)
+}
+
+/// Returns a part of the query that lists the locks, which has no time limit.
+fn listing() -> &'static str {
+    if is_mysql() { "metadata_locks" } else { "METADATA_LOCK_INFO" }
+}
+
+#[test]
+fn old_rows_are_marked_despite_keys_and_resizing_until_a_slow_listing_arrives() {
+    let (server, _held) = server_with_locks(1);
+    let root = &mut testkit::clusters::connect_to(&server);
+    let (mut top, proxy) = top_behind_a_proxy(&server);
+    proxy.withhold(listing());
+    let connections = session_status(root, "Connections");
+    wait_until("the mark", || {
+        top.terminal.type_in("\u{1b}[B"); // down
+        top.lines = if top.lines == 24 { 25 } else { 24 };
+        top.terminal.resize(top.lines, COLUMNS);
+        top.times_drawn(OVERDUE) > 0
+    });
+    top.wait_for(&["lock 00"]);
+    proxy.resume();
+    top.wait_for(&["named locks: 1"]);
+    assert_eq!(session_status(root, "Connections"), connections, "the query was cancelled");
+}
+
+#[test]
+fn the_age_of_the_rows_does_not_replace_an_error() {
+    let (server, _held) = server_with_locks(1);
+    let (top, proxy) = top_behind_a_proxy(&server);
+    proxy.interrupt(u32::MAX, listing());
+    top.wait_for(&["NOT UP TO DATE: ", "interrupted"]);
+    proxy.withhold(listing());
+    // Once the newer rows of a second program are marked, the first one's are old enough too.
+    let (second, second_proxy) = top_behind_a_proxy(&server);
+    second_proxy.withhold(listing());
+    second.wait_for(&[OVERDUE]);
+    assert!(top.shows(&["NOT UP TO DATE: ", "interrupted"]));
 }
 
 /// A few refusals in a row may block the account.

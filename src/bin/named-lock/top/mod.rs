@@ -4,15 +4,22 @@ mod poller;
 mod screen;
 mod terminal;
 
-use std::io::{self, IsTerminal};
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyModifiers};
+use tokio::time::{Instant, sleep_until};
 
 use self::{
     screen::Screen,
     terminal::{Input, Terminal},
 };
 use crate::{exit_status, failure::Failure, server::Server};
+
+/// Older rows are marked. The query is not cancelled, because a slow server's list would then never arrive.
+const MAX_AGE: Duration = Duration::from_secs(10);
 
 pub async fn top(server: &Server) -> Result<u8, Failure> {
     if !io::stdout().is_terminal() {
@@ -22,6 +29,7 @@ pub async fn top(server: &Server) -> Result<u8, Failure> {
     // What goes wrong at the start is told without a screen.
     let conn = address.connect().await?;
     let mut screen = Screen::of(poller::poll(conn).await?.0);
+    let mut refreshed = Instant::now();
     let mut views = poller::watch(address);
     let failed = |error| Failure::unavailable(format!("the terminal can't be used: {error}"));
     let mut terminal = Terminal::enter().map_err(failed)?;
@@ -30,7 +38,13 @@ pub async fn top(server: &Server) -> Result<u8, Failure> {
         let (columns, lines) = terminal.size().map_err(failed)?;
         terminal.show(&screen.lines(columns, lines)).map_err(failed)?;
         tokio::select! {
-            Some(view) = views.recv() => screen.show(view),
+            Some(view) = views.recv() => {
+                screen.show(view);
+                refreshed = Instant::now();
+            }
+            () = sleep_until(refreshed + MAX_AGE), if screen.is_up_to_date() => {
+                screen.show(Err(format!("no refresh for more than {MAX_AGE:?}; still waiting for the server")));
+            }
             input = inputs.recv() => match input {
                 Some(Input::Event(Event::Key(key))) if quits(&key) => return Ok(exit_status::OK),
                 Some(Input::Event(Event::Key(key))) => screen.scroll(key.code),

@@ -53,6 +53,10 @@ impl Screen {
         }
     }
 
+    pub fn is_up_to_date(&self) -> bool {
+        self.error.is_none()
+    }
+
     pub fn scroll(&mut self, key: KeyCode) {
         let above = match key {
             KeyCode::Down => self.above + 1,

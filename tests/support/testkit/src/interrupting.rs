@@ -1,5 +1,5 @@
 //! A proxy that lets commands fail as if `KILL QUERY` had interrupted them: as many as a test says, of those whose SQL
-//! contains a text.
+//! contains a text. It can also withhold such a command.
 
 use std::{
     collections::HashMap,
@@ -10,9 +10,12 @@ use std::{
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use url::Url;
+
+use crate::world::wait_until;
 
 const QUERY: u8 = 0x03;
 const PREPARE: u8 = 0x16;
@@ -52,6 +55,7 @@ enum Effect {
     Fails,
     FailsAfterwards,
     FindsNoRow,
+    IsWithheld,
 }
 
 impl InterruptingProxy {
@@ -102,16 +106,29 @@ impl InterruptingProxy {
         self.start(times, sql, Effect::FindsNoRow);
     }
 
+    /// Withholds the next command whose SQL contains `sql` until [`resume`](Self::resume), and waits for it to come.
+    pub fn withhold(&self, sql: &str) {
+        self.start(1, sql, Effect::IsWithheld);
+        wait_until("a command to be withheld", || self.interrupted() > 0);
+    }
+
+    /// Lets the withheld command reach the server.
+    pub fn resume(&self) {
+        self.interrupt(0, "");
+    }
+
     /// Interrupts no more commands, and keeps the count.
     pub(crate) fn stop(&self) {
         *lock(&self.shared.left) = 0;
     }
 
     fn start(&self, times: u32, sql: &str, effect: Effect) {
+        // It is held throughout, so that no command meets a mix of old and new settings.
+        let mut left = lock(&self.shared.left);
         sql.clone_into(&mut lock(&self.shared.sql));
         *lock(&self.shared.effect) = effect;
         self.shared.interrupted.store(0, Ordering::SeqCst);
-        *lock(&self.shared.left) = times;
+        *left = times;
     }
 
     /// How many of them were interrupted.
@@ -156,8 +173,14 @@ impl Shared {
                 _ => None,
             };
             let is_prepare = payload.first() == Some(&PREPARE) && sequence == 0;
-            if sql.as_ref().is_some_and(|sql| self.interrupts(sql, is_prepare)) {
-                let effect = *lock(&self.effect);
+            if let Some(effect) = sql.as_ref().and_then(|sql| self.effect_on(sql, is_prepare)) {
+                if effect == Effect::IsWithheld {
+                    while *lock(&self.effect) == effect {
+                        thread::sleep(Duration::from_millis(10));
+                    }
+                    server.write_all(&packet)?;
+                    continue;
+                }
                 if effect == Effect::FailsAfterwards {
                     statements.swallows.store(true, Ordering::SeqCst);
                     server.write_all(&packet)?;
@@ -174,7 +197,7 @@ impl Shared {
         }
     }
 
-    fn interrupts(&self, sql: &str, is_prepare: bool) -> bool {
+    fn effect_on(&self, sql: &str, is_prepare: bool) -> Option<Effect> {
         let mut left = lock(&self.left);
         let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
             && sql.contains(lock(&self.sql).as_str())
@@ -183,7 +206,7 @@ impl Shared {
             *left -= 1;
             self.interrupted.fetch_add(1, Ordering::SeqCst);
         }
-        interrupts
+        interrupts.then(|| *lock(&self.effect))
     }
 }
 
