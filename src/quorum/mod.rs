@@ -123,7 +123,7 @@ type Turn = line::Turn<LockName, Infallible>;
 /// not needed.
 ///
 /// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten
-/// times the time for an response. Its end takes at most three times the response time limit. The closure's own
+/// times the time for a response. Its end takes at most three times the response time limit. The closure's own
 /// statements have no limit.
 ///
 /// # What `Ok` means

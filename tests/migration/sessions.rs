@@ -30,7 +30,7 @@ use testkit::{
 use crate::fixture::*;
 
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait
-/// for an response that never comes, while the server waits for the next statement.
+/// for a response that never comes, while the server waits for the next statement.
 #[test]
 fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
     const SIDE_BY_SIDE: u64 = 6;

@@ -13,7 +13,7 @@ use url::Url;
 
 use testkit::{backend::DbConnection, clusters::low_port, world::*};
 
-/// A proxy before a server, gone with this process however that ends.
+/// A proxy in front of a server, gone with this process however that ends.
 pub struct Proxy {
     port: u16,
     process: Child,
