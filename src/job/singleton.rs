@@ -165,6 +165,9 @@ impl SingletonJob {
     /// Periods follow the server's clock in UTC, from 1 January 1970 plus the [`offset`](Self::offset). A run counts
     /// for the period in which it starts. A period without a call is not made up for.
     ///
+    /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** An hourly job's run also
+    /// counts for a daily job of the same name, which may then never run.
+    ///
     /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call holds the lock and waits until
     /// the server's clock reaches the coming period. No closure starts before its period. [The
     /// guide](crate::docs::jobs#periods) covers summer time, the first deployment, and backfills by keys of the same
@@ -195,6 +198,9 @@ impl SingletonJob {
     /// together.
     ///
     /// This is a rate limit: a late run delays all later ones. For "once a day", use [`once_per`](Self::once_per).
+    ///
+    /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** If two jobs share a name,
+    /// the runs of each count for both, so the job with the longer interval may never be due.
     ///
     /// Must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise [`run`](Self::run) returns
     /// an error, before any I/O.

@@ -169,7 +169,7 @@ impl NamedLock {
     /// # fn clean_up(_: &mut MysqlConnection) -> Result<(), NamedLockError> { Ok(()) }
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), NamedLockError> {
     /// match NamedLock::new("clean-up")?.no_wait().run(conn, clean_up) {
-    ///     Err(NamedLockError::Timeout { holder: Some(holder), .. }) => println!("already being done by {holder}"),
+    ///     Err(busy @ NamedLockError::Timeout { .. }) => println!("skipped: {busy}"),
     ///     outcome => outcome?,
     /// }
     /// # Ok(())

@@ -325,7 +325,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 ///
 /// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection.
 /// Begin such a migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock with a longer
-/// limit:
+/// limit. In either case, choose a timeout well above that limit, so that other instances outwait a vanished holder:
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -334,8 +334,9 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// # use diesel_named_lock::migration;
 /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// # fn run(conn: &mut MysqlConnection) -> Result<(), Box<dyn std::error::Error>> {
-/// let lock = migration::database_lock(conn)?.idle_limit(Duration::from_secs(600));
-/// lock.timeout(Duration::from_secs(600)).run(conn, |conn| migration::run_pending(conn, MIGRATIONS))?;
+/// let limit = Duration::from_secs(600);
+/// let lock = migration::database_lock(conn)?.idle_limit(limit).timeout(3 * limit);
+/// lock.run(conn, |conn| migration::run_pending(conn, MIGRATIONS))?;
 /// # Ok(())
 /// # }
 /// ```

@@ -1,4 +1,4 @@
-//! The command lines with which docs/cli.md opens.
+//! The command lines with which docs/cli.md opens, and those of docs/jobs.md.
 
 use std::{fs, os::unix::fs::symlink};
 
@@ -78,4 +78,26 @@ fn the_entry_point_lets_its_work_clean_up_when_the_container_is_stopped() {
     let stopped = program.finish();
     assert!(stopped.status == 128 + 15 && stopped.stdout.contains("step cleans up"), "{stopped:?}");
     assert_free("import");
+}
+
+#[test]
+fn the_full_backup_waits_for_the_incremental_one_and_then_runs_with_the_variables_of_its_job() {
+    let database = database();
+    init(&database, &[]);
+    let start = |program: &str| {
+        let line = include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program));
+        let line = format!("{} -c 'echo attempt $NAMED_LOCK_ATTEMPT; cat'", line.expect(program));
+        Program::start(shell(&line).env("DATABASE_URL", &database.url))
+    };
+    let incremental = start("./incremental");
+    incremental.stdout.wait_for("attempt");
+    let full = start("./full");
+    let (list, conn) = (process_list(), &mut database.connect());
+    let waiters = format!("SELECT COUNT(*) AS number FROM {list} WHERE DB = DATABASE() AND STATE = 'User lock'");
+    wait_until("the full backup to wait", || number(conn, &waiters) == Some(1));
+    assert_eq!(full.stdout.to_string(), "");
+    for mut backup in [incremental, full] {
+        let ended = backup.finish();
+        assert_eq!((ended.status, &*ended.stdout, &*ended.stderr), (0, "attempt 1\n", ""));
+    }
 }

@@ -19,11 +19,53 @@ use testkit::{
     world::*,
 };
 
-use crate::copied::{bounded_run::run_for_at_most, front_page, nightly, service, timer::invoices_at_midnight};
+use crate::copied::{
+    bounded_run::run_for_at_most, front_page, nightly, service, timer::invoices_at_midnight, two_schedules::back_up,
+};
+
+const MIDNIGHT: u32 = 1_900_022_400;
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn a_daily_job_runs_beside_an_hourly_one_only_under_its_own_name() {
+    for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
+        for (daily, expected) in [("backup", [48, 0]), ("backup:full", [48, 2])] {
+            let database = database();
+            let mut conn = database.connect();
+            conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+            let jobs = [("backup", HOUR), (daily, 24 * HOUR)]
+                .map(|(name, time)| schedule(SingletonJob::new(name).unwrap().per_database(), time));
+            let mut runs = [0; 2];
+            for hour in 0..48 {
+                conn.batch_execute(&format!("SET timestamp = {}", MIDNIGHT + hour * 3600)).unwrap();
+                for (job, runs) in jobs.iter().zip(&mut runs) {
+                    *runs += u32::from(job.run(&mut conn, |_| QueryResult::Ok(())).unwrap() == JobOutcome::Ran(()));
+                }
+            }
+            assert_eq!(runs, expected, "{jobs:?}");
+        }
+    }
+}
+
+#[test]
+fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
+    let database = database();
+    let [mut here, mut there] = [(); 2].map(|()| database.pool_of_one().get().unwrap());
+    here.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let incremental = SingletonJob::new("backup:incremental").unwrap().once_per(HOUR);
+    let full = SingletonJob::new("backup:full").unwrap().once_per(24 * HOUR);
+    let (waiter, mut second) = (id(&mut there), None);
+    let first = back_up(&incremental, &mut here, || {
+        second = Some(thread::spawn(move || back_up(&full, &mut there, || Ok(()))));
+        wait_until_waiting(waiter);
+        Ok(())
+    });
+    assert_eq!(first.unwrap(), JobOutcome::Ran(()));
+    assert_eq!(second.unwrap().join().unwrap().unwrap(), JobOutcome::Ran(()));
+}
 
 #[test]
 fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
-    const MIDNIGHT: u32 = 1_900_022_400;
     let database = database();
     let (mut conn, mut backfill) = (database.connect(), database.connect());
     conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
@@ -99,4 +141,23 @@ fn after_a_failover_each_old_connection_of_a_default_pool_fails_one_tick() {
     connect_to(&old).batch_execute("SET GLOBAL read_only = ON").unwrap();
     assert!((0..=pools[0].max_size()).any(|_| nightly::tick(&mut pools[0].get().unwrap()).is_ok()));
     assert!((0..=pools[1].max_size()).any(|_| front_page::tick(&mut pools[1].get().unwrap()).is_ok()));
+}
+
+#[test]
+fn a_ledger_that_is_converted_for_a_dump_has_a_portable_collation_and_keeps_its_runs() {
+    const CONVERT: &str = "ALTER TABLE named_lock_ledger CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci";
+    assert!(include_str!("../../docs/deployments.md").contains(CONVERT));
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let job = SingletonJob::new("shop:Größe").unwrap().per_database().once_for("März");
+    job.run(&mut conn, |_| Err::<(), _>(anyhow::anyhow!("5 € are missing"))).unwrap_err();
+    let before = job.status(&mut conn).unwrap().unwrap();
+    conn.batch_execute(CONVERT).unwrap();
+    let others = "SELECT COUNT(*) AS number FROM information_schema.COLUMNS
+        WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'named_lock_ledger'
+        AND COLLATION_NAME <> 'utf8mb4_unicode_ci'";
+    assert_eq!(number(&mut conn, others), Some(0));
+    assert_eq!(job.status(&mut conn).unwrap(), Some(before));
+    assert_eq!(job.run(&mut conn, |_| QueryResult::Ok(())), Ok(JobOutcome::Ran(())));
 }

@@ -1,8 +1,10 @@
 //! A migration in Rust that leaves its connection idle for longer than the idle limit.
 
+use std::{thread, time::Duration};
+
 use diesel::{connection::SimpleConnection, prelude::*, result::Error};
 use diesel_migrations::{RustMigration, RustMigrationSource};
-use diesel_named_lock::migration::{MigrationError, MigrationExt};
+use diesel_named_lock::migration::{self, MIGRATIONS, MigrationError, MigrationExt};
 use testkit::{database::database, world::*};
 
 const REMEDY: &str = "SET SESSION wait_timeout = 600";
@@ -34,4 +36,19 @@ fn the_error_names_the_limit_and_the_remedy() {
 fn the_remedy_of_the_guide_lets_it_finish() {
     assert!(include_str!("../../docs/migrations.md").contains(REMEDY));
     assert_eq!(migrate(REMEDY).unwrap(), 1);
+}
+
+#[test]
+fn with_the_example_of_a_longer_idle_limit_a_waiter_outwaits_a_holder_that_falls_silent() {
+    assert!(include_str!("../../src/migration/mod.rs").contains(".idle_limit(limit).timeout(3 * limit)"));
+    let (database, limit) = (database(), Duration::from_secs(10));
+    let mut conn = database.connect();
+    let lock = migration::database_lock(&mut conn).unwrap().idle_limit(limit).timeout(3 * limit);
+    let mut silent = lock.acquire(database.connect()).map_err(|failed| failed.error).unwrap();
+    let waiter = id(&mut conn);
+    let waiting = thread::spawn(move || lock.run(&mut conn, |conn| migration::run_pending(conn, MIGRATIONS)));
+    wait_until_waiting(waiter);
+    silent.batch_execute("CREATE TABLE slow AS SELECT SLEEP(1) AS slept").unwrap();
+    waiting.join().unwrap().unwrap();
+    assert!(database.has_table("named_lock_ledger"));
 }

@@ -130,3 +130,18 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
     close_idle_connection();
     NamedLockPool::new(pool).run(&lock, |_| Ok::<_, NamedLockError>(())).unwrap();
 }
+
+/// With such short sections, the lock is often free again before a refused caller has asked for its holder.
+#[test]
+fn the_example_of_no_wait_skips_without_an_error_beside_other_callers() {
+    let caller = || {
+        let (conn, clean_up) = (&mut connect(), |_: &mut _| Ok(()));
+        for _ in 0..200 {
+            include!("copied/no_wait.rs");
+        }
+        Ok::<_, NamedLockError>(())
+    };
+    for caller in [caller; 4].map(thread::spawn) {
+        caller.join().unwrap().unwrap();
+    }
+}

@@ -28,6 +28,7 @@ pub mod service {
 pub mod statement_cache;
 pub mod test_transaction;
 pub mod timer;
+pub mod two_schedules;
 
 #[test]
 fn the_recipes_are_those_of_the_guides() {
@@ -40,14 +41,16 @@ fn the_recipes_are_those_of_the_guides() {
         ("handler", "docs/async.md"),
         ("name_from_read", "docs/transactions.md"),
         ("nightly", "docs/jobs.md"),
+        ("no_wait", "src/lock/mod.rs"),
         ("payment", "docs/async.md"),
         ("retry", "docs/timeouts.md"),
         ("service", "docs/migrations.md"),
         ("statement_cache", "docs/transactions.md"),
         ("test_transaction", "docs/testing.md"),
         ("timer", "docs/jobs.md"),
+        ("two_schedules", "docs/jobs.md"),
     ] {
-        let text = read(page).replace("//! ", "").replace("//!", "");
+        let text = read(page).replace("//! ", "").replace("//!", "").replace("    /// ", "");
         assert!(text.contains(&read(&format!("tests/guides/copied/{recipe}.rs"))), "{recipe} is not in {page}");
     }
 }

@@ -30,7 +30,8 @@ const YEAR: u64 = DAY * 36525 / 100;
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
     /// Skip the command if it has already succeeded in this period, on any host. Periods have this length, and follow
-    /// the server's clock, in UTC
+    /// the server's clock, in UTC. Each schedule needs its own name: an hourly run also counts for a daily job of the
+    /// same name
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 

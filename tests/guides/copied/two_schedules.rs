@@ -1,0 +1,18 @@
+use std::time::Duration;
+
+use diesel_named_lock::{
+    NamedLock, NamedLockConnection,
+    job::{JobOutcome, SingletonJob},
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Call it with an hourly job `backup:incremental`, and with a daily job `backup:full`.
+pub fn back_up(
+    job: &SingletonJob,
+    conn: &mut (impl NamedLockConnection + Send),
+    work: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<JobOutcome<()>> {
+    let lock = NamedLock::new("backup")?.timeout(60 * MINUTE).idle_limit(MINUTE);
+    lock.run(conn, |conn| job.run_kept_alive(conn, |_, _| work()))
+}
