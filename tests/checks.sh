@@ -3,7 +3,7 @@
 # fails the run only if the tool guards a promise: the oldest Rust, and cargo-semver-checks.
 
 # The last release, with which this code must be compatible.
-baseline=029d4b7
+baseline=5438acc
 
 # Runs a command under a title. A failure is kept for the end, so that the other checks still run.
 step() {
