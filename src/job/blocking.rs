@@ -26,7 +26,7 @@ use crate::{
     lock::{
         blocking::{
             keep_alive::keep_alive_while,
-            section::{self, BlockingAccess, HeldLock},
+            section::{self, ActiveSection, BlockingAccess},
         },
         watch::Watch,
     },
@@ -261,36 +261,36 @@ impl SingletonJob {
             Ok(prepared) => prepared,
             Err(skip) => return skip.outcome(),
         };
-        let mut held_lock = match acquire(&job, conn, job.run_lock()?) {
-            Ok(held_lock) => held_lock,
+        let mut active = match acquire(&job, conn, job.run_lock()?) {
+            Ok(active) => active,
             Err(skip) => return skip.outcome(),
         };
         // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
-        held_lock.hold().roll_back_raw(job.has_ledger());
-        let ran = job.run_locked(&mut held_lock, autocommits, work);
-        held_lock.hold().roll_back_raw(job.has_ledger() && ran.is_err());
-        held_lock.note_result(&ran);
-        job.released(held_lock.finish(ran).1)
+        active.tracker().roll_back_raw(job.has_ledger());
+        let ran = job.run_locked(&mut active, autocommits, work);
+        active.tracker().roll_back_raw(job.has_ledger() && ran.is_err());
+        active.note_result(&ran);
+        job.released(active.finish(ran).1)
     }
 
     fn run_locked<P: BlockingAccess, T, E: From<JobError> + Display>(
         &self,
-        held_lock: &mut HeldLock<P>,
+        active: &mut ActiveSection<P>,
         autocommits: bool,
         work: impl FnOnce(&mut P::Outer, JobRun) -> Result<T, E>,
     ) -> Result<JobOutcome<T>, E> {
         if !self.has_ledger() {
-            return work(held_lock.outer(), UNRECORDED).map(JobOutcome::Ran);
+            return work(active.outer(), UNRECORDED).map(JobOutcome::Ran);
         }
-        let started = match start(self, held_lock.conn(), autocommits) {
+        let started = match start(self, active.conn(), autocommits) {
             Ok(started) => started,
             Err(skip) => return skip.outcome(),
         };
-        let run = || held_lock.inside().run(|conn| work(conn, started.run.clone()));
+        let run = || active.inside().run(|conn| work(conn, started.run.clone()));
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(section) => ready(self.end::<Blocking, _, T, E>(held_lock.conn(), &started, section)),
+            Ok(section) => ready(self.end::<Blocking, _, T, E>(active.conn(), &started, section)),
             Err(panic) => {
-                ready(self.fail::<Blocking, _>(held_lock.conn(), &started, text_of_panic(&*panic)));
+                ready(self.fail::<Blocking, _>(active.conn(), &started, text_of_panic(&*panic)));
                 resume_unwind(panic);
             }
         }
@@ -301,7 +301,7 @@ fn acquire<P: BlockingAccess>(
     job: &SingletonJob,
     conn: P,
     (names, request): (Names, Request),
-) -> Result<HeldLock<P>, Skip> {
+) -> Result<ActiveSection<P>, Skip> {
     section::begin(conn, names, request).map_err(|(mut conn, error)| {
         let error = section::with_holder(error, conn.connection());
         ready(job.not_acquired::<Blocking, _>(conn.connection(), error))

@@ -23,7 +23,7 @@ use crate::{
         nonblocking::{
             cancel::{AsyncAccess, finished, kill_on_drop, poison_on_drop},
             keep_alive::keep_alive_while,
-            section::{self, HeldLock},
+            section::{self, ActiveSection},
             work::{AsyncWork, caught},
         },
         watch::Watch,
@@ -466,25 +466,25 @@ where
         Ok(prepared) => prepared,
         Err(skip) => return skip.outcome(),
     };
-    let mut held_lock = match acquire(&job, conn, job.run_lock()?).await {
-        Ok(held_lock) => held_lock,
+    let mut active = match acquire(&job, conn, job.run_lock()?).await {
+        Ok(active) => active,
         Err(skip) => return skip.outcome(),
     };
     #[cfg(feature = "cli")]
-    let second_hold = match acquire_second(&job, &mut held_lock).await {
-        Ok(hold) => hold,
-        Err(error) => return Err(JobError::from(held_lock.finish(error).await.section.value).into()),
+    let second_tracker = match acquire_second(&job, &mut active).await {
+        Ok(tracker) => tracker,
+        Err(error) => return Err(JobError::from(active.finish(error).await.section.value).into()),
     };
-    let scope = held_lock.idle_scope();
-    let ran = scope.run(pin!(caught(run_locked(&job, &mut held_lock, autocommits, work)))).await;
+    let scope = active.idle_scope();
+    let ran = scope.run(pin!(caught(run_locked(&job, &mut active, autocommits, work)))).await;
     #[cfg(feature = "cli")]
-    if let Some(mut hold) = second_hold {
+    if let Some(mut tracker) = second_tracker {
         // Only the end of the session can have lost it, and the job's own lock reports that.
-        let _ = scope.run(pin!(hold.release::<Nonblocking, _>(held_lock.conn()))).await;
+        let _ = scope.run(pin!(tracker.release::<Nonblocking, _>(active.conn()))).await;
     }
     // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
-    held_lock.hold().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
-    let Section { value, waited, held, error } = held_lock.finish(ran).await.section;
+    active.tracker().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+    let Section { value, waited, held, error } = active.finish(ran).await.section;
     job.released(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }
 
@@ -493,18 +493,18 @@ where
 #[cfg(feature = "cli")]
 async fn acquire_second<P: AsyncAccess>(
     job: &job::SingletonJob,
-    held_lock: &mut HeldLock<P>,
-) -> Result<Option<crate::section::hold::Hold>, NamedLockError> {
+    active: &mut ActiveSection<P>,
+) -> Result<Option<crate::section::tracker::LockTracker>, NamedLockError> {
     let Some(lock) = job.second_lock.clone() else { return Ok(None) };
-    let lock = lock.timeout(job.wait.unwrap_or_default().saturating_sub(held_lock.waited()));
-    let mut hold = crate::section::hold::Hold::new(lock.locks().clone());
-    hold.acquire::<Nonblocking, _>(held_lock.conn(), &Request { idle_limit: None, ..lock.request()? }).await?;
-    Ok(Some(hold))
+    let lock = lock.timeout(job.wait.unwrap_or_default().saturating_sub(active.waited()));
+    let mut tracker = crate::section::tracker::LockTracker::new(lock.locks().clone());
+    tracker.acquire::<Nonblocking, _>(active.conn(), &Request { idle_limit: None, ..lock.request()? }).await?;
+    Ok(Some(tracker))
 }
 
 async fn run_locked<P, T, E, F>(
     job: &job::SingletonJob,
-    held_lock: &mut HeldLock<P>,
+    active: &mut ActiveSection<P>,
     autocommits: bool,
     work: F,
 ) -> Result<JobOutcome<T>, E>
@@ -515,21 +515,21 @@ where
     for<'r> F: AsyncJobWork<&'r mut P::Outer, Result<T, E>, Future: Send> + Send,
 {
     if !job.has_ledger() {
-        return work(held_lock.outer(), UNRECORDED).await.map(JobOutcome::Ran);
+        return work(active.outer(), UNRECORDED).await.map(JobOutcome::Ran);
     }
-    let started = match start(job, held_lock.conn(), autocommits).await {
+    let started = match start(job, active.conn(), autocommits).await {
         Ok(started) => started,
         Err(skip) => return skip.outcome(),
     };
-    let mut inner = held_lock.inside();
+    let mut inner = active.inside();
     let worked = caught(async { work(inner.outer(), started.run.clone()).await }).await;
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
     match value {
         Ok(value) => {
-            job.end::<Nonblocking, _, T, E>(held_lock.conn(), &started, Section { value, waited, held, error }).await
+            job.end::<Nonblocking, _, T, E>(active.conn(), &started, Section { value, waited, held, error }).await
         }
         Err(panic) => {
-            job.fail::<Nonblocking, _>(held_lock.conn(), &started, text_of_panic(&*panic)).await;
+            job.fail::<Nonblocking, _>(active.conn(), &started, text_of_panic(&*panic)).await;
             resume_unwind(panic)
         }
     }
@@ -539,9 +539,9 @@ async fn acquire<P: AsyncAccess>(
     job: &job::SingletonJob,
     conn: P,
     (names, request): (Names, Request),
-) -> Result<HeldLock<P>, Skip> {
+) -> Result<ActiveSection<P>, Skip> {
     let (mut conn, error) = match section::begin(conn, names, request).await {
-        Ok(held_lock) => return Ok(held_lock),
+        Ok(active) => return Ok(active),
         Err(failure) => failure.with_holder().await.into_parts(),
     };
     let mut conn = kill_on_drop(conn.connection());
@@ -553,7 +553,7 @@ async fn start<C: AnyConnection>(job: &job::SingletonJob, conn: &mut C, autocomm
     if !job.has_key_lock {
         return job.start::<Nonblocking, C>(conn, autocommits).await;
     }
-    let mut held_lock = acquire(job, conn, job.start_lock()?).await?;
-    let started = job.start::<Nonblocking, C>(held_lock.conn(), autocommits).await;
-    job.started(held_lock.finish(started).await.section)
+    let mut active = acquire(job, conn, job.start_lock()?).await?;
+    let started = job.start::<Nonblocking, C>(active.conn(), autocommits).await;
+    job.started(active.finish(started).await.section)
 }

@@ -33,7 +33,7 @@ use crate::{
         blocking::{guard::NamedLockGuard, keep_alive::WatchedGuard},
     },
     name::LockName,
-    section::{hold::Hold, outcome::Section, queries::describe_holder},
+    section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -262,8 +262,8 @@ impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
         Ok(Leadership::new(watched, term))
     }
 
-    fn hold(guard: &mut Self::Guard) -> &mut Hold {
-        guard.held_lock_mut().hold()
+    fn tracker(guard: &mut Self::Guard) -> &mut LockTracker {
+        guard.active_mut().tracker()
     }
 
     async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>> {

@@ -31,7 +31,7 @@ use crate::{
         work::AsyncWork,
     },
     name::LockName,
-    section::{hold::Hold, outcome::Section, queries::describe_holder},
+    section::{outcome::Section, queries::describe_holder, tracker::LockTracker},
     session::{ConnectionId, SessionInfo},
 };
 
@@ -188,8 +188,8 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
         Ok(Leadership { watched: Some(watched), requests: Arc::default(), term })
     }
 
-    fn hold(guard: &mut Self::Guard) -> &mut Hold {
-        guard.0.hold()
+    fn tracker(guard: &mut Self::Guard) -> &mut LockTracker {
+        guard.0.tracker()
     }
 
     async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>> {

@@ -24,7 +24,7 @@ use crate::{
     },
     lock::NamedLock,
     name::LockName,
-    section::{hold::Hold, kill::kill_own, log_line::TARGET, queries::is_writable},
+    section::{kill::kill_own, log_line::TARGET, queries::is_writable, tracker::LockTracker},
     session::IdleLimit,
     time::Backoff,
 };
@@ -59,7 +59,7 @@ pub(super) trait Candidate<C> {
     /// Runs [`Election::begin_term`].
     async fn take_over(&self, guard: Self::Guard) -> Result<Self::Leadership, CampaignError>;
 
-    fn hold(guard: &mut Self::Guard) -> &mut Hold;
+    fn tracker(guard: &mut Self::Guard) -> &mut LockTracker;
 
     async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>>;
 
@@ -170,7 +170,7 @@ impl Election {
         mut guard: K::Guard,
     ) -> Result<(K::Watched, Term), CampaignError> {
         let is_writable = self.check_primary::<K::Driver, C>(&mut guard, true).await?;
-        K::hold(&mut guard).watch_for_demotion(self.needs_writable.clone());
+        K::tracker(&mut guard).watch_for_demotion(self.needs_writable.clone());
         #[cfg(feature = "fence")]
         let token = match next_token::<K::Driver, C>(&mut guard, self.name().clone()).await {
             Err(error @ FenceError::NoTable { .. }) => {
@@ -179,7 +179,7 @@ impl Election {
             }
             token => Some(token.map_err(CampaignError::NoTerm)?),
         };
-        let connection = K::hold(&mut guard).session().get();
+        let connection = K::tracker(&mut guard).session().get();
         let mut limit = Duration::from_secs(self.idle_limit.as_secs());
         let watched = loop {
             match K::keep_alive(guard, limit / 3).await {

@@ -22,7 +22,7 @@ use crate::{
     error::NamedLockError,
     lock::{
         NamedLock,
-        blocking::section::{self, HeldLock, kill_silently},
+        blocking::section::{self, ActiveSection, kill_silently},
     },
     section::log_line::TARGET,
 };
@@ -64,7 +64,7 @@ where
         };
         outcome
     };
-    let section = acquire(&mut **conn, &lock, timeout).map(|held_lock| held_lock.run(migrate));
+    let section = acquire(&mut **conn, &lock, timeout).map(|active| active.run(migrate));
     if is_dirty {
         kill_silently(*conn);
     }
@@ -84,9 +84,9 @@ fn acquire<'c, C: AnyConnection>(
     conn: &'c mut C,
     lock: &NamedLock,
     timeout: Duration,
-) -> Result<HeldLock<&'c mut C>, NamedLockError> {
+) -> Result<ActiveSection<&'c mut C>, NamedLockError> {
     match section::begin(conn, lock.locks().clone(), lock.clone().no_wait().request()?) {
-        Ok(held_lock) => Ok(held_lock),
+        Ok(active) => Ok(active),
         Err((conn, NamedLockError::Timeout { name, .. })) if !timeout.is_zero() => {
             info!(target: TARGET, "waiting up to {timeout:?} for the migrations of another process, which holds named lock `{name}`");
             section::enter(conn, &lock.clone().timeout(timeout))

@@ -95,7 +95,7 @@ where
     {
         let work = |_: &str, guard: &mut Guard<M>| {
             let result = work(guard);
-            guard.held_lock_mut().note_result(&result);
+            guard.active_mut().note_result(&result);
             result
         };
         let Some(value) = self.lend_to(work) else {

@@ -316,7 +316,7 @@ where
             Ok(found) => {
                 // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
                 if let Some(before) = self.timeouts.take() {
-                    guard.held_lock_mut().hold().restore_later(before);
+                    guard.active_mut().tracker().restore_later(before);
                 }
                 self.seat = Seat::Lent(guard.connection_id(), self.queried);
                 self.reached = Instant::now();

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use diesel::result::Error;
 
 use super::{
-    hold::Hold,
     idle_limit::limit_idle_time,
     kill::kill_holder,
     log_line,
     queries::{holds_lock, ping, who_holds},
+    tracker::LockTracker,
     waiting::{timed_out, wait_for_lock},
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
 /// Up to this many free locks are acquired however short the timeout is. Thousands take seconds.
 const MAX_NAMES_AFTER_DEADLINE: usize = 100;
 
-/// How the locks of a [`Hold`] are to be acquired.
+/// How the locks of a [`LockTracker`] are to be acquired.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) deadline: Deadline,
@@ -65,7 +65,7 @@ pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<()
     }
 }
 
-impl Hold {
+impl LockTracker {
     /// Acquires every lock, or none.
     ///
     /// # Errors

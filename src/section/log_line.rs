@@ -5,19 +5,19 @@ use std::{error::Error, time::Duration};
 
 use log::{debug, warn};
 
-use super::hold::Hold;
+use super::tracker::LockTracker;
 use crate::{error::NamedLockError, name::names::Names};
 
-pub(crate) fn acquired(hold: &Hold, waited: Duration) {
-    let (names, connection) = (hold.names(), hold.session().get());
+pub(crate) fn acquired(tracker: &LockTracker, waited: Duration) {
+    let (names, connection) = (tracker.names(), tracker.session().get());
     debug!(
         target: TARGET, waited:?, connection;
         "acquired {names} on connection {connection}: waited {waited:.3?}"
     );
 }
 
-pub(crate) fn ended(hold: &Hold, waited: Duration, held: Duration, error: Option<&NamedLockError>) {
-    let (names, connection) = (hold.names(), hold.session().get());
+pub(crate) fn ended(tracker: &LockTracker, waited: Duration, held: Duration, error: Option<&NamedLockError>) {
+    let (names, connection) = (tracker.names(), tracker.session().get());
     match error {
         None => debug!(
             target: TARGET, waited:?, held:?, connection;
@@ -31,8 +31,8 @@ pub(crate) fn ended(hold: &Hold, waited: Duration, held: Duration, error: Option
 }
 
 /// The locks are kept for the next section on this connection.
-pub(crate) fn kept(hold: &Hold, waited: Duration, held: Duration) {
-    let (names, connection) = (hold.names(), hold.session().get());
+pub(crate) fn kept(tracker: &LockTracker, waited: Duration, held: Duration) {
+    let (names, connection) = (tracker.names(), tracker.session().get());
     debug!(
         target: TARGET, waited:?, held:?, connection;
         "keeping {names} on connection {connection} for the next section: waited {waited:.3?}, held {held:.3?}"
@@ -40,8 +40,8 @@ pub(crate) fn kept(hold: &Hold, waited: Duration, held: Duration) {
 }
 
 /// The next section did not come.
-pub(crate) fn hand_off_unclaimed(hold: &Hold, released: &Result<(), NamedLockError>) {
-    let (names, connection) = (hold.names(), hold.session().get());
+pub(crate) fn hand_off_unclaimed(tracker: &LockTracker, released: &Result<(), NamedLockError>) {
+    let (names, connection) = (tracker.names(), tracker.session().get());
     match released {
         Ok(()) => debug!(target: TARGET, connection; "released {names} on connection {connection}"),
         Err(error) => warn!(
@@ -62,8 +62,8 @@ fn cause(error: &NamedLockError) -> String {
 }
 
 #[cfg(feature = "async")]
-pub(crate) fn dropped(hold: &Hold) {
-    let (names, connection) = (hold.names(), hold.session().get());
+pub(crate) fn dropped(tracker: &LockTracker) {
+    let (names, connection) = (tracker.names(), tracker.session().get());
     // Not known before the first response.
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
     warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");

@@ -19,7 +19,7 @@ use crate::{
     name::LockName,
     session::{ConnectionId, SessionInfo},
     statement::{
-        holder::{DescribeSession, Holding, Process, ProcessList, WhoAmI, WhoHolds},
+        holder::{DescribeSession, LockOwnership, Process, ProcessList, WhoAmI, WhoHolds},
         session::{FailInTransaction, IN_TRANSACTION, IsReadOnly, NOT_RECORDED, Ping, ROLLBACK, ReadTimeouts},
     },
 };
@@ -57,7 +57,7 @@ pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Optio
 }
 
 /// Returns the holder of the lock.
-pub(crate) async fn who_holds<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<Holding> {
+pub(crate) async fn who_holds<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<LockOwnership> {
     query_with_retry::<D, C, _>(conn, &WhoHolds { name }).await
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn who_holds<D: Driver<C>, C>(conn: &mut C, name: &LockName) ->
 pub(crate) async fn held_on<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
-) -> QueryResult<(Holding, ServerIncarnation)> {
+) -> QueryResult<(LockOwnership, ServerIncarnation)> {
     query_with_retry::<D, C, _>(conn, &HeldOn::new(name)).await
 }
 

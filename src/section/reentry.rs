@@ -1,14 +1,14 @@
 //! A re-entrant section inside a transaction. It may only use locks that the session already holds, because the
 //! transaction's reads could be older than a new one.
 
-use super::{acquire::Request, hold::Hold};
+use super::{acquire::Request, tracker::LockTracker};
 use crate::{
     driver::Driver,
     error::NamedLockError,
     name::slots::{Slots, Wanted},
 };
 
-impl Hold {
+impl LockTracker {
     /// Borrows every lock from an outer section, or returns `OpenTransaction`.
     pub(super) async fn reenter<D: Driver<C>, C>(
         &mut self,

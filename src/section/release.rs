@@ -8,11 +8,11 @@ use diesel::{
 use log::warn;
 
 use super::{
-    hold::Hold,
     idle_limit::restore_timeouts,
     kill::{kill_holder, kill_own},
     log_line::TARGET,
     queries::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
+    tracker::LockTracker,
 };
 use crate::{
     driver::{Driver, out_of_sync::OutOfSync, retry::query_with_retry},
@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-impl Hold {
+impl LockTracker {
     /// Rolls back what the closure left open, then releases every lock, last first. May be called again after it
     /// panicked.
     ///
@@ -141,7 +141,7 @@ impl Hold {
         index: usize,
     ) -> Result<(), NamedLockError> {
         if !self.killed && self.borrowed.contains(&index) {
-            return self.check_outer_hold::<D, C>(conn, index).await;
+            return self.check_outer_lock::<D, C>(conn, index).await;
         }
         self.release_held::<D, C>(conn, index, false).await
     }
@@ -216,7 +216,7 @@ impl Hold {
     }
 
     /// Checks that the outer section, which continues to hold the lock, has held it until now.
-    async fn check_outer_hold<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> Result<(), NamedLockError> {
+    async fn check_outer_lock<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> Result<(), NamedLockError> {
         let found = match who_holds::<D, C>(conn, self.name(index)).await {
             Ok(found) => found,
             Err(source) => return Err(self.lost(index, Some(source))),

@@ -3,9 +3,9 @@
 use std::iter;
 
 use super::{
-    hold::Hold,
     queries::holds_lock,
     release::release_with_retry,
+    tracker::LockTracker,
     waiting::{MYSQL_TIME_LIMIT, explain},
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     time::Deadline,
 };
 
-impl Hold {
+impl LockTracker {
     /// Acquires the next `count` locks up to the first that is not free, and returns how many.
     ///
     /// After an error, all of them are in doubt or none: if this session does not hold the first one, none was granted.

@@ -7,9 +7,9 @@ use log::warn;
 
 use super::{
     acquire::Request,
-    hold::Hold,
     log_line::TARGET,
     queries::who_am_i,
+    tracker::LockTracker,
     waiting::{explain, timed_out},
 };
 use crate::{
@@ -35,7 +35,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// second, but most sessions have passed after the first.
 const LONGEST_PASSAGE: u64 = 44;
 
-impl Hold {
+impl LockTracker {
     /// Acquires this many slots, any of them.
     pub(super) async fn acquire_slots<D: Driver<C>, C>(
         &mut self,

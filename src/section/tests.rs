@@ -9,7 +9,7 @@ use std::{
 };
 
 use self::trace::Trace;
-use super::{acquire::Request, hold::Hold, kill::kill_own};
+use super::{acquire::Request, kill::kill_own, tracker::LockTracker};
 use crate::{
     driver::{
         blocking::ready,
@@ -179,21 +179,21 @@ fn section(play: &mut Play, case: Case, names: &Names, works: &[Work]) -> (Ended
         _ => Instant::now() + Duration::from_secs(86_400),
     });
     let request = Request { deadline, first_wait: timeout, reentrant, idle_limit, slots };
-    let mut hold = Hold::new(names.clone());
+    let mut tracker = LockTracker::new(names.clone());
     let mut work = None;
     let run = || {
-        if let Err(error) = ready(hold.acquire::<Script, Play>(play, &request)) {
+        if let Err(error) = ready(tracker.acquire::<Script, Play>(play, &request)) {
             return Ended::NotRun(error);
         }
         work.insert(play.choose(works)).run(play);
-        Ended::Ran(ready(hold.release::<Script, Play>(play)).err())
+        Ended::Ran(ready(tracker.release::<Script, Play>(play)).err())
     };
     let ended = catch_unwind(AssertUnwindSafe(run)).unwrap_or(Ended::Panicked);
     let clean_up = || {
         if matches!(ended, Ended::Panicked) {
-            let _ = ready(hold.release::<Script, Play>(play));
+            let _ = ready(tracker.release::<Script, Play>(play));
         }
-        ready(hold.restore_timeouts::<Script, Play>(play));
+        ready(tracker.restore_timeouts::<Script, Play>(play));
     };
     if catch_unwind(AssertUnwindSafe(clean_up)).is_err() {
         play.is_marked = true;

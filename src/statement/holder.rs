@@ -17,7 +17,7 @@ use crate::{
 
 /// The querying session, and the one that holds the lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Holding {
+pub(crate) struct LockOwnership {
     /// The value of `CONNECTION_ID()`.
     pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
@@ -26,7 +26,7 @@ pub(crate) struct Holding {
     pub(crate) in_transaction: Option<bool>,
 }
 
-impl Holding {
+impl LockOwnership {
     pub(crate) fn is_free(self) -> bool {
         self.holder.is_none()
     }
@@ -57,11 +57,11 @@ cached!(WhoHolds<'_> => WhoHolds<'static>);
 
 impl Statement for WhoHolds<'_> {
     type Row = (u64, Option<u64>, i32);
-    type Response = Holding;
+    type Response = LockOwnership;
 
-    fn read(&self, (own_session, holder, state): Self::Row) -> Holding {
+    fn read(&self, (own_session, holder, state): Self::Row) -> LockOwnership {
         let (own_session, holder) = (ConnectionId::from_column(own_session), holder.map(ConnectionId::from_column));
-        Holding { own_session, holder, in_transaction: (state != 0).then_some(state == 2) }
+        LockOwnership { own_session, holder, in_transaction: (state != 0).then_some(state == 2) }
     }
 }
 
@@ -123,7 +123,7 @@ cached!(HeldOn<'_> => HeldOn<'static>);
 
 impl Statement for HeldOn<'_> {
     type Row = (<WhoHolds<'static> as Statement>::Row, ServerIncarnationRow);
-    type Response = (Holding, ServerIncarnation);
+    type Response = (LockOwnership, ServerIncarnation);
 
     fn read(&self, (holding, server): Self::Row) -> Self::Response {
         (self.0.read(holding), ServerIncarnation::read(server))

@@ -11,7 +11,7 @@ use crate::{
     statement::{
         Statement,
         acquire::{self, GetLock, GetLockOnMysql, GetLockOrTryOnce},
-        holder::{DescribeSession, Holding, Process, WhoAmI, WhoHolds},
+        holder::{DescribeSession, LockOwnership, Process, WhoAmI, WhoHolds},
         release::{self, ReleaseLock},
         session::{ErrorNumber, Leftovers, Ping, ReadTimeouts, ReleaseAllLocks, Timeouts},
         several::{GetLocks, ReleaseLocks},
@@ -106,7 +106,7 @@ scripted! {
         released_each(self.names, response);
     WhoHolds<'_>: (self, server, response) => {
             let holder = server.holders.get(self.name.as_str()).map(|(holder, _)| *holder);
-            Holding { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
+            LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
         holdings(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
     // No decision of a section hangs on more of these than whether they get a response.
@@ -174,11 +174,11 @@ fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::R
     }
 }
 
-fn holdings() -> Vec<Holding> {
+fn holdings() -> Vec<LockOwnership> {
     let ids = [OWN, OTHER];
     let holders = [None, Some(OWN), Some(OTHER)];
     // An open transaction that a server denies can't be found.
-    let of = |own_session| holders.map(|holder| Holding { own_session, holder, in_transaction: Some(true) });
+    let of = |own_session| holders.map(|holder| LockOwnership { own_session, holder, in_transaction: Some(true) });
     ids.into_iter().flat_map(of).collect()
 }
 

@@ -75,7 +75,7 @@ pub(crate) enum Exchange {
     GetLock(String, Option<crate::statement::acquire::Response>),
     /// Several at once, and about how many of them the response is.
     GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Response)>),
-    WhoHolds(String, Option<crate::statement::holder::Holding>),
+    WhoHolds(String, Option<crate::statement::holder::LockOwnership>),
     Release(String, Option<crate::statement::release::Response>),
     WhoAmI(Option<Option<ConnectionId>>),
     KillOwn,

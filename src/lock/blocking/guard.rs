@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     keep_alive::{self, WatchedGuard},
-    section::{self, HeldLock},
+    section::{self, ActiveSection},
 };
 use crate::{
     driver::status::AnyConnection,
@@ -47,7 +47,7 @@ use crate::{
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct NamedLockGuard<C: AnyConnection> {
     /// `None` once it is released.
-    held_lock: Option<HeldLock<Owned<C>>>,
+    active: Option<ActiveSection<Owned<C>>>,
 }
 
 impl NamedLock {
@@ -101,7 +101,7 @@ impl NamedLock {
             Err(error) => return Err(GuardError { conn, error }),
         };
         match section::begin(Owned(conn), self.locks().clone(), request) {
-            Ok(held_lock) => Ok(NamedLockGuard { held_lock: Some(held_lock) }),
+            Ok(active) => Ok(NamedLockGuard { active: Some(active) }),
             Err((Owned(conn), error)) => Err(GuardError { conn, error }),
         }
     }
@@ -119,7 +119,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back.
     ///   The lock was held to the end.
     pub fn release(mut self) -> Result<C, GuardError<C>> {
-        let (Owned(conn), section) = self.held_lock.take().expect(NOT_RELEASED).finish(());
+        let (Owned(conn), section) = self.active.take().expect(NOT_RELEASED).finish(());
         match section.error {
             None => Ok(conn),
             Some(error) => Err(GuardError { conn, error }),
@@ -139,7 +139,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         E: From<diesel::result::Error>,
         F: FnOnce(&mut C) -> Result<T, E>,
     {
-        self.held_lock_mut().transaction(work)
+        self.active_mut().transaction(work)
     }
 
     /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -150,7 +150,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.held_lock_mut().still_holds()
+        self.active_mut().still_holds()
     }
 
     /// Moves the connection to a new thread, which pings it at once and then every `interval`. That keeps the session
@@ -189,26 +189,26 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     where
         C: Send + 'static,
     {
-        let shown = (self.held_lock().locks().clone(), self.connection_id());
+        let shown = (self.active().locks().clone(), self.connection_id());
         keep_alive::keep_alive(self, interval, shown, Self::still_holds)
     }
 
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.held_lock().locks().as_slice()
+        self.active().locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.held_lock().session()
+        self.active().session()
     }
 
     /// Like [`release`](Self::release), but errors are not logged.
     #[cfg(feature = "quorum")]
     pub(crate) fn release_quietly(mut self) -> Result<C, GuardError<C>> {
-        let (Owned(conn), _, section) = self.held_lock.take().expect(NOT_RELEASED).finish_quietly(());
+        let (Owned(conn), _, section) = self.active.take().expect(NOT_RELEASED).finish_quietly(());
         match section.error {
             None => Ok(conn),
             Some(error) => Err(GuardError { conn, error }),
@@ -218,17 +218,17 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     /// The error of a transaction that is open, or may be: Diesel does not know of a connection that is marked broken.
     #[cfg(feature = "quorum")]
     pub(crate) fn transaction_left_open(&mut self) -> Option<NamedLockError> {
-        let depth = self.held_lock_mut().depth();
+        let depth = self.active_mut().depth();
         let name = self.names()[0].clone();
         (!matches!(depth, Ok(0))).then(|| NamedLockError::TransactionLeftOpen { name, depth: depth.ok() })
     }
 
-    fn held_lock(&self) -> &HeldLock<Owned<C>> {
-        self.held_lock.as_ref().expect(NOT_RELEASED)
+    fn active(&self) -> &ActiveSection<Owned<C>> {
+        self.active.as_ref().expect(NOT_RELEASED)
     }
 
-    pub(crate) fn held_lock_mut(&mut self) -> &mut HeldLock<Owned<C>> {
-        self.held_lock.as_mut().expect(NOT_RELEASED)
+    pub(crate) fn active_mut(&mut self) -> &mut ActiveSection<Owned<C>> {
+        self.active.as_mut().expect(NOT_RELEASED)
     }
 }
 
@@ -238,22 +238,22 @@ impl<C: AnyConnection> Deref for NamedLockGuard<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
-        self.held_lock().conn_ref()
+        self.active().conn_ref()
     }
 }
 
 impl<C: AnyConnection> DerefMut for NamedLockGuard<C> {
     fn deref_mut(&mut self) -> &mut C {
-        self.held_lock_mut().conn()
+        self.active_mut().conn()
     }
 }
 
 impl<C: AnyConnection> Drop for NamedLockGuard<C> {
     fn drop(&mut self) {
-        let Some(held_lock) = self.held_lock.take() else { return };
-        // During a panic, `held_lock` releases when it is dropped, and never panics again.
+        let Some(active) = self.active.take() else { return };
+        // During a panic, `active` releases when it is dropped, and never panics again.
         if !thread::panicking() {
-            let _ = held_lock.finish(());
+            let _ = active.finish(());
         }
     }
 }

@@ -139,8 +139,8 @@ impl NamedLock {
         F: FnOnce(&mut C) -> Result<T, E>,
     {
         let lock = self.clone().no_wait();
-        let held_lock = section::begin(conn, lock.locks().clone(), lock.request()?).map_err(|(_, error)| error);
-        if_free(held_lock.map(|held_lock| held_lock.run_fallible(work)))
+        let active = section::begin(conn, lock.locks().clone(), lock.request()?).map_err(|(_, error)| error);
+        if_free(active.map(|active| active.run_fallible(work)))
     }
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.

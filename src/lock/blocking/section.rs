@@ -25,11 +25,11 @@ use crate::{
     name::{LockName, names::Names},
     section::{
         acquire::Request,
-        hold::Hold,
         kill::kill_own,
         log_line::{self, TARGET},
         outcome::Section,
         queries::{describe_holder, held_on},
+        tracker::LockTracker,
     },
     session::ConnectionId,
     statement::holder::ServerIncarnation,
@@ -37,7 +37,7 @@ use crate::{
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that
 /// releases the locks, too.
-pub(crate) struct HeldLock<P: BlockingAccess> {
+pub(crate) struct ActiveSection<P: BlockingAccess> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
@@ -50,10 +50,10 @@ pub(crate) trait BlockingAccess: Access<Target: AnyConnection> {}
 
 impl<P: Access<Target: AnyConnection>> BlockingAccess for P {}
 
-type Guarded<P> = ScopeGuard<(P, Hold), fn((P, Hold)), OnUnwind>;
+type Guarded<P> = ScopeGuard<(P, LockTracker), fn((P, LockTracker)), OnUnwind>;
 
 /// Acquires the locks. A timeout names their holder.
-pub(crate) fn enter<P: BlockingAccess>(conn: P, lock: &NamedLock) -> Result<HeldLock<P>, NamedLockError> {
+pub(crate) fn enter<P: BlockingAccess>(conn: P, lock: &NamedLock) -> Result<ActiveSection<P>, NamedLockError> {
     begin(conn, lock.locks().clone(), lock.request()?)
         .map_err(|(mut conn, error)| with_holder(error, conn.connection()))
 }
@@ -63,32 +63,32 @@ pub(crate) fn begin<P: BlockingAccess>(
     conn: P,
     names: Names,
     request: Request,
-) -> Result<HeldLock<P>, (P, NamedLockError)> {
+) -> Result<ActiveSection<P>, (P, NamedLockError)> {
     // Armed before the acquire, because a hook of the application may panic in it.
-    let mut guarded = guard(conn, Hold::new(names));
-    let (conn, hold) = &mut *guarded;
-    if let Err(error) = ready(hold.acquire::<Blocking, _>(conn.connection(), &request)) {
-        restore_timeouts(conn.connection(), hold);
+    let mut guarded = guard(conn, LockTracker::new(names));
+    let (conn, tracker) = &mut *guarded;
+    if let Err(error) = ready(tracker.acquire::<Blocking, _>(conn.connection(), &request)) {
+        restore_timeouts(conn.connection(), tracker);
         return Err((ScopeGuard::into_inner(guarded).0, error));
     }
     let waited = request.deadline.elapsed();
-    log_line::acquired(hold, waited);
-    Ok(HeldLock { guarded, waited, granted: Instant::now(), returned_error: false })
+    log_line::acquired(tracker, waited);
+    Ok(ActiveSection { guarded, waited, granted: Instant::now(), returned_error: false })
 }
 
 /// Continues with locks that are already held.
-pub(crate) fn resume<P: BlockingAccess>(conn: P, hold: Hold, waited: Duration) -> HeldLock<P> {
-    HeldLock { guarded: guard(conn, hold), waited, granted: Instant::now(), returned_error: false }
+pub(crate) fn resume<P: BlockingAccess>(conn: P, tracker: LockTracker, waited: Duration) -> ActiveSection<P> {
+    ActiveSection { guarded: guard(conn, tracker), waited, granted: Instant::now(), returned_error: false }
 }
 
-fn guard<P: BlockingAccess>(conn: P, hold: Hold) -> Guarded<P> {
-    scopeguard::guard_on_unwind((conn, hold), |(mut conn, hold)| {
+fn guard<P: BlockingAccess>(conn: P, tracker: LockTracker) -> Guarded<P> {
+    scopeguard::guard_on_unwind((conn, tracker), |(mut conn, tracker)| {
         // A second panic, in the `to_connection` of `run_within`, would abort the process.
-        let _ = catch_unwind(AssertUnwindSafe(|| release_unwinding(conn.connection(), hold)));
+        let _ = catch_unwind(AssertUnwindSafe(|| release_unwinding(conn.connection(), tracker)));
     })
 }
 
-impl<P: BlockingAccess> HeldLock<P> {
+impl<P: BlockingAccess> ActiveSection<P> {
     pub(crate) fn run<T>(mut self, work: impl FnOnce(&mut P::Outer) -> T) -> Section<T> {
         let value = work(self.outer());
         self.finish(value).1
@@ -123,19 +123,19 @@ impl<P: BlockingAccess> HeldLock<P> {
     /// A failed statement that stayed in the cache could hang the next section on this connection, with its lock.
     pub(crate) fn clear_cache_if_failed(&mut self) {
         let returned_error = mem::take(&mut self.returned_error);
-        if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.hold().was_killed() {
+        if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.tracker().was_killed() {
             clean_up(self.conn(), cache::clear);
         }
     }
 
     /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
-        let (conn, hold) = &mut *self.guarded;
-        resume(Reborrowed(conn), hold.inside(), self.waited)
+    pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
+        let (conn, tracker) = &mut *self.guarded;
+        resume(Reborrowed(conn), tracker.inside(), self.waited)
     }
 
-    pub(crate) fn hold(&mut self) -> &mut Hold {
+    pub(crate) fn tracker(&mut self) -> &mut LockTracker {
         &mut self.guarded.1
     }
 
@@ -171,14 +171,14 @@ impl<P: BlockingAccess> HeldLock<P> {
 
     /// Whether the server says that the locks are held.
     pub(crate) fn is_confirmed(&mut self) -> bool {
-        let (conn, hold) = &mut *self.guarded;
-        ready(hold.is_confirmed::<Blocking, _>(conn.connection()))
+        let (conn, tracker) = &mut *self.guarded;
+        ready(tracker.is_confirmed::<Blocking, _>(conn.connection()))
     }
 
     /// Returns the server on which the first lock is held, if that server confirms it.
     pub(crate) fn confirmed_on(&mut self) -> Option<ServerIncarnation> {
-        let (conn, hold) = &mut *self.guarded;
-        ready(hold.confirmed_on::<Blocking, _>(conn.connection()))
+        let (conn, tracker) = &mut *self.guarded;
+        ready(tracker.confirmed_on::<Blocking, _>(conn.connection()))
     }
 
     /// How long the locks have been held.
@@ -188,35 +188,35 @@ impl<P: BlockingAccess> HeldLock<P> {
 
     /// Whether the session of the connection holds the locks.
     pub(crate) fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        let (conn, hold) = &mut *self.guarded;
-        Ok(ready(hold.still_holds::<Blocking, _>(conn.connection()))?)
+        let (conn, tracker) = &mut *self.guarded;
+        Ok(ready(tracker.still_holds::<Blocking, _>(conn.connection()))?)
     }
 
     pub(crate) fn finish<T>(self, value: T) -> (P, Section<T>) {
-        let (conn, hold, section) = self.finish_quietly(value);
-        log_line::ended(&hold, section.waited, section.held, section.error.as_ref());
+        let (conn, tracker, section) = self.finish_quietly(value);
+        log_line::ended(&tracker, section.waited, section.held, section.error.as_ref());
         (conn, section)
     }
 
     /// Releases the locks, for a caller that logs the end by itself.
-    pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, Hold, Section<T>) {
+    pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, LockTracker, Section<T>) {
         let (waited, granted) = (self.waited, self.granted);
-        let (conn, hold) = &mut *self.guarded;
-        let error = ready(hold.release::<Blocking, _>(conn.connection())).err();
+        let (conn, tracker) = &mut *self.guarded;
+        let error = ready(tracker.release::<Blocking, _>(conn.connection())).err();
         let held = granted.elapsed();
-        restore_timeouts(conn.connection(), hold);
+        restore_timeouts(conn.connection(), tracker);
         self.clear_cache_if_failed();
-        let (conn, hold) = self.disarm();
-        (conn, hold, Section { value, waited, held, error })
+        let (conn, tracker) = self.disarm();
+        (conn, tracker, Section { value, waited, held, error })
     }
 
     /// Ends the section without a release. The locks are kept for the next section on this connection.
-    pub(crate) fn keep<T>(self, value: T) -> (P, Section<T>, Hold) {
+    pub(crate) fn keep<T>(self, value: T) -> (P, Section<T>, LockTracker) {
         let (waited, held) = (self.waited, self.held());
         // While the locks are guarded, because a logger may panic.
         log_line::kept(&self.guarded.1, waited, held);
-        let (conn, hold) = self.disarm();
-        (conn, Section { value, waited, held, error: None }, hold)
+        let (conn, tracker) = self.disarm();
+        (conn, Section { value, waited, held, error: None }, tracker)
     }
 
     /// Releases the locks after a panic of the closure that was caught. Returns whether they were held until then.
@@ -224,49 +224,49 @@ impl<P: BlockingAccess> HeldLock<P> {
     /// Kills the session, as r2d2 closes a connection that it gets back in a panic: raw SQL of the closure may have
     /// left a transaction in the session.
     pub(crate) fn end_after_panic(self) -> (P, bool) {
-        let (mut conn, hold) = self.disarm();
-        let was_held = release_unwinding(conn.connection(), hold);
+        let (mut conn, tracker) = self.disarm();
+        let was_held = release_unwinding(conn.connection(), tracker);
         kill_silently(conn.connection());
         (conn, was_held)
     }
 
     /// Called by hand, because a section in a destructor may end while another panic unwinds, which is not a panic of
     /// this section.
-    fn disarm(self) -> (P, Hold) {
+    fn disarm(self) -> (P, LockTracker) {
         ScopeGuard::into_inner(self.guarded)
     }
 }
 
-impl<C: AnyConnection> HeldLock<Owned<C>> {
+impl<C: AnyConnection> ActiveSection<Owned<C>> {
     pub(crate) fn conn_ref(&self) -> &C {
         &self.guarded.0
     }
 }
 
 /// Releases locks that were kept for a section that did not come. Returns whether they were held until then.
-pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, hold: Hold) -> bool {
-    let mut guarded = guard(conn, hold);
-    let (conn, hold) = &mut *guarded;
-    let released = ready(hold.release::<Blocking, C>(conn));
-    log_line::hand_off_unclaimed(hold, &released);
+pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, tracker: LockTracker) -> bool {
+    let mut guarded = guard(conn, tracker);
+    let (conn, tracker) = &mut *guarded;
+    let released = ready(tracker.release::<Blocking, C>(conn));
+    log_line::hand_off_unclaimed(tracker, &released);
     ScopeGuard::into_inner(guarded);
     was_held(released.as_ref().err())
 }
 
 /// Cleans up during a panic. Nothing may panic here again, not even a hook of the application. Returns whether the
 /// locks were held until the release.
-fn release_unwinding<C: AnyConnection>(conn: &mut C, mut hold: Hold) -> bool {
+fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -> bool {
     let release = || {
-        let released = ready(hold.release::<Blocking, C>(conn));
+        let released = ready(tracker.release::<Blocking, C>(conn));
         if let Err(error) = &released {
-            let connection = hold.session().get();
+            let connection = tracker.session().get();
             warn!(target: TARGET, connection; "after a panic, on connection {connection}: {error}");
         }
         was_held(released.as_ref().err())
     };
     match catch_unwind(AssertUnwindSafe(release)) {
         Ok(was_held) => {
-            restore_timeouts(conn, &mut hold);
+            restore_timeouts(conn, &mut tracker);
             was_held
         }
         Err(_) => {
@@ -281,9 +281,9 @@ pub(crate) fn was_held(lost: Option<&NamedLockError>) -> bool {
     matches!(lost, None | Some(NamedLockError::TransactionLeftOpen { .. }))
 }
 
-fn restore_timeouts<C: AnyConnection>(conn: &mut C, hold: &mut Hold) {
-    if hold.has_shortened_timeouts() {
-        clean_up(conn, |conn| ready(hold.restore_timeouts::<Blocking, C>(conn)));
+fn restore_timeouts<C: AnyConnection>(conn: &mut C, tracker: &mut LockTracker) {
+    if tracker.has_shortened_timeouts() {
+        clean_up(conn, |conn| ready(tracker.restore_timeouts::<Blocking, C>(conn)));
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
         status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
     },
     lock::owned::Owned,
-    section::{hold::Hold, log_line},
+    section::{log_line, tracker::LockTracker},
     statement::backend::NamedLockBackend,
 };
 
@@ -123,7 +123,7 @@ fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
 pub(crate) struct CloseOnDrop<P: AsyncAccess> {
     /// `None` once it is disarmed.
     conn: Option<Closable<P>>,
-    hold: Hold,
+    tracker: LockTracker,
     /// The runtime that it was armed in.
     runtime: Option<runtime::Handle>,
     /// Those of the pool that the connection belongs to.
@@ -131,8 +131,8 @@ pub(crate) struct CloseOnDrop<P: AsyncAccess> {
 }
 
 impl<P: AsyncAccess> CloseOnDrop<P> {
-    pub(crate) fn new(conn: Closable<P>, hold: Hold) -> Self {
-        Self { conn: Some(conn), hold, runtime: runtime::Handle::try_current().ok(), closing: None }
+    pub(crate) fn new(conn: Closable<P>, tracker: LockTracker) -> Self {
+        Self { conn: Some(conn), tracker, runtime: runtime::Handle::try_current().ok(), closing: None }
     }
 
     /// If this is dropped during a wait, its session counts as one of these. For a connection that is owned.
@@ -141,16 +141,16 @@ impl<P: AsyncAccess> CloseOnDrop<P> {
         self
     }
 
-    pub(crate) fn parts(&mut self) -> (&mut Closable<P>, &mut Hold) {
-        (self.conn.as_mut().expect(ARMED), &mut self.hold)
+    pub(crate) fn parts(&mut self) -> (&mut Closable<P>, &mut LockTracker) {
+        (self.conn.as_mut().expect(ARMED), &mut self.tracker)
     }
 
     pub(crate) fn conn(&self) -> &P {
         &self.conn.as_ref().expect(ARMED).conn
     }
 
-    pub(crate) fn hold(&self) -> &Hold {
-        &self.hold
+    pub(crate) fn tracker(&self) -> &LockTracker {
+        &self.tracker
     }
 
     /// Disarms it: nothing is in flight any more.
@@ -166,13 +166,13 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
         if let Some(mut conn) = self.conn.take() {
             // The pool may have to replace it.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
-            let closing = self.closing.as_ref().filter(|_| self.hold.may_be_waiting());
+            let closing = self.closing.as_ref().filter(|_| self.tracker.may_be_waiting());
             // Without a statement cache, only the pool closes the socket. A waiting session would not notice that
             // behind an unread `KILL`.
             let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::HeedsMark;
             mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::hang_up });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
-            log_line::dropped(&self.hold);
+            log_line::dropped(&self.tracker);
         }
     }
 }

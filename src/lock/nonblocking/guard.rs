@@ -11,7 +11,7 @@ use super::{
     NamedLock,
     cancel::AnyOwnedConnection,
     keep_alive::{self, Watchable, WatchedGuard},
-    section::{self, Finished, HeldLock},
+    section::{self, ActiveSection, Finished},
     transaction::transaction,
     work::AsyncWork,
 };
@@ -46,7 +46,7 @@ use crate::{
 /// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
 ///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
-pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) HeldLock<Owned<C>>);
+pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) ActiveSection<Owned<C>>);
 
 impl NamedLock {
     /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from
@@ -86,7 +86,7 @@ impl NamedLock {
                 Err(error) => return Err(GuardError { conn, error }),
             };
             match section::begin(Owned(conn), names, request).await {
-                Ok(held_lock) => Ok(NamedLockGuard(held_lock)),
+                Ok(active) => Ok(NamedLockGuard(active)),
                 Err(failure) => {
                     let (Owned(conn), error) = failure.with_holder().await.into_parts();
                     Err(GuardError { conn, error })
@@ -180,7 +180,7 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 }
 
 impl<C: AnyOwnedConnection> Watchable for NamedLockGuard<C> {
-    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>> {
+    fn active(&mut self) -> &mut ActiveSection<Owned<Self::Target>> {
         &mut self.0
     }
 }

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     cancel::{AnyOwnedConnection, finished, poison_on_drop},
-    section::HeldLock,
+    section::ActiveSection,
     work::caught,
 };
 use crate::{
@@ -72,7 +72,7 @@ pub struct WatchedGuard<G> {
 
 /// A guard that can be watched.
 pub(crate) trait Watchable: DerefMut<Target: AnyOwnedConnection> + Send + Sized + 'static {
-    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>>;
+    fn active(&mut self) -> &mut ActiveSection<Owned<Self::Target>>;
 }
 
 /// Moves the guard into a task that pings it.
@@ -80,7 +80,7 @@ pub(crate) async fn keep_alive<G: Watchable>(
     mut guard: G,
     interval: Duration,
 ) -> Result<WatchedGuard<G>, KeepAliveError<G>> {
-    let (names, connection_id) = (guard.held_lock().locks().clone(), guard.held_lock().session());
+    let (names, connection_id) = (guard.active().locks().clone(), guard.active().session());
     let (guard, watch) = watch_guard::<Nonblocking, _, G>(guard, interval, &names, connection_id).await?;
     let loss = Arc::new(Notify::new());
     let notified = loss.clone();
@@ -114,13 +114,13 @@ async fn ping_until_stopped<G: Watchable>(
     if !is_stopped {
         let _ = stopped.await;
     }
-    guard.held_lock().kill().await;
+    guard.active().kill().await;
     guard
 }
 
 async fn is_heard<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
     let sent = watch.elapsed();
-    watch.note_response(sent, guard.held_lock().still_holds().await)
+    watch.note_response(sent, guard.active().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {

@@ -194,7 +194,7 @@ impl NamedLock {
         async move {
             let (names, request) = lock.into_request()?;
             match section::begin(Within { outer, to_connection }, names, request).await {
-                Ok(held_lock) => held_lock.run(work).await.into_result(),
+                Ok(active) => active.run(work).await.into_result(),
                 Err(failure) => Err(failure.with_holder().await.into_parts().1.into()),
             }
         }
@@ -223,7 +223,7 @@ impl NamedLock {
         async move {
             let (names, request) = lock.into_request()?;
             if_free(match section::begin(conn, names, request).await {
-                Ok(held_lock) => Ok(held_lock.run(work).await),
+                Ok(active) => Ok(active.run(work).await),
                 Err(failure) => Err(failure.into_parts().1),
             })
         }
@@ -278,7 +278,7 @@ impl NamedLock {
         async move {
             let (names, request) = lock.into_request()?;
             match section::begin(conn, names, request).await {
-                Ok(held_lock) => Ok(held_lock.run(work).await),
+                Ok(active) => Ok(active.run(work).await),
                 Err(failure) => Err(failure.with_holder().await.into_parts().1),
             }
         }

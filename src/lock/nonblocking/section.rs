@@ -17,12 +17,14 @@ use crate::{
     error::NamedLockError,
     lock::owned::Owned,
     name::names::Names,
-    section::{acquire::Request, hold::Hold, kill::kill_own, log_line, outcome::Section, queries::describe_holder},
+    section::{
+        acquire::Request, kill::kill_own, log_line, outcome::Section, queries::describe_holder, tracker::LockTracker,
+    },
     session::ConnectionId,
 };
 
 /// A section whose locks are held, on a connection that it borrows or owns. It must be finished.
-pub(crate) struct HeldLock<P: AsyncAccess> {
+pub(crate) struct ActiveSection<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
@@ -48,23 +50,23 @@ pub(crate) async fn begin<P: AsyncAccess>(
     conn: P,
     names: Names,
     request: Request,
-) -> Result<HeldLock<P>, AcquireFailure<P>> {
-    begin_on(CloseOnDrop::new(Closable::new(conn), Hold::new(names)), request).await
+) -> Result<ActiveSection<P>, AcquireFailure<P>> {
+    begin_on(CloseOnDrop::new(Closable::new(conn), LockTracker::new(names)), request).await
 }
 
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(crate) async fn begin_on<P: AsyncAccess>(
     mut armed: CloseOnDrop<P>,
     request: Request,
-) -> Result<HeldLock<P>, AcquireFailure<P>> {
-    let (conn, hold) = armed.parts();
-    if let Err(error) = hold.acquire::<Nonblocking, _>(conn, &request).await {
-        hold.restore_timeouts::<Nonblocking, _>(conn).await;
+) -> Result<ActiveSection<P>, AcquireFailure<P>> {
+    let (conn, tracker) = armed.parts();
+    if let Err(error) = tracker.acquire::<Nonblocking, _>(conn, &request).await {
+        tracker.restore_timeouts::<Nonblocking, _>(conn).await;
         return Err(AcquireFailure { armed, error });
     }
     let waited = request.deadline.elapsed();
-    log_line::acquired(hold, waited);
-    Ok(HeldLock { armed, waited, granted: Instant::now() })
+    log_line::acquired(tracker, waited);
+    Ok(ActiveSection { armed, waited, granted: Instant::now() })
 }
 
 impl<P: AsyncAccess> AcquireFailure<P> {
@@ -86,7 +88,7 @@ impl<P: AsyncAccess> AcquireFailure<P> {
     }
 }
 
-impl<P: AsyncAccess> HeldLock<P> {
+impl<P: AsyncAccess> ActiveSection<P> {
     pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
     where
         T: Send,
@@ -104,14 +106,14 @@ impl<P: AsyncAccess> HeldLock<P> {
 
     /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
     #[cfg(feature = "job")]
-    pub(crate) fn inside(&mut self) -> HeldLock<Reborrowed<'_, P>> {
+    pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
         let waited = self.waited;
-        let (conn, hold) = self.armed.parts();
-        let hold = hold.inside();
-        HeldLock::resume(CloseOnDrop::new(conn.reborrow(), hold), waited)
+        let (conn, tracker) = self.armed.parts();
+        let tracker = tracker.inside();
+        ActiveSection::resume(CloseOnDrop::new(conn.reborrow(), tracker), waited)
     }
 
-    pub(crate) fn hold(&mut self) -> &mut Hold {
+    pub(crate) fn tracker(&mut self) -> &mut LockTracker {
         self.armed.parts().1
     }
 
@@ -125,24 +127,24 @@ impl<P: AsyncAccess> HeldLock<P> {
 
     /// Returns the scope in which to use the connection while the locks are held.
     pub(crate) fn idle_scope(&mut self) -> IdleScope {
-        let limit = self.hold().idle_limit;
+        let limit = self.tracker().idle_limit;
         IdleScope::new(self.conn(), limit)
     }
 
     pub(crate) fn locks(&self) -> &Names {
-        self.armed.hold().names()
+        self.armed.tracker().names()
     }
 
     pub(crate) fn session(&self) -> ConnectionId {
-        self.armed.hold().session()
+        self.armed.tracker().session()
     }
 
     /// Whether this session holds every lock.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let scope = self.idle_scope();
-        let (conn, hold) = self.armed.parts();
+        let (conn, tracker) = self.armed.parts();
         let mut conn = poison_on_drop(conn.conn.connection());
-        let holds = scope.run(pin!(hold.still_holds::<Nonblocking, _>(&mut **conn))).await;
+        let holds = scope.run(pin!(tracker.still_holds::<Nonblocking, _>(&mut **conn))).await;
         Ok(finished(conn, holds)?)
     }
 
@@ -163,14 +165,14 @@ impl<P: AsyncAccess> HeldLock<P> {
 
     /// Whether the server says that the locks are held.
     pub(crate) async fn is_confirmed(&mut self) -> bool {
-        let (conn, hold) = self.armed.parts();
-        hold.is_confirmed::<Nonblocking, _>(conn).await
+        let (conn, tracker) = self.armed.parts();
+        tracker.is_confirmed::<Nonblocking, _>(conn).await
     }
 
     /// Ends the section without a release. The locks are kept for the next section on this connection.
     pub(crate) fn keep<T>(self, value: T) -> (Section<T>, CloseOnDrop<P>) {
-        let (waited, held, hold) = (self.waited, self.granted.elapsed(), self.armed.hold());
-        log_line::kept(hold, waited, held);
+        let (waited, held, tracker) = (self.waited, self.granted.elapsed(), self.armed.tracker());
+        log_line::kept(tracker, waited, held);
         (Section { value, waited, held, error: None }, self.armed)
     }
 
@@ -181,17 +183,17 @@ impl<P: AsyncAccess> HeldLock<P> {
 
     pub(crate) async fn finish<T>(mut self, value: T) -> Finished<P, T> {
         let (waited, granted, scope) = (self.waited, self.granted, self.idle_scope());
-        let (conn, hold) = self.armed.parts();
-        let error = scope.run(pin!(hold.release::<Nonblocking, _>(conn))).await.err();
+        let (conn, tracker) = self.armed.parts();
+        let error = scope.run(pin!(tracker.release::<Nonblocking, _>(conn))).await.err();
         let held = granted.elapsed();
-        hold.restore_timeouts::<Nonblocking, _>(conn).await;
-        log_line::ended(hold, waited, held, error.as_ref());
-        let was_killed = hold.was_killed();
+        tracker.restore_timeouts::<Nonblocking, _>(conn).await;
+        log_line::ended(tracker, waited, held, error.as_ref());
+        let was_killed = tracker.was_killed();
         Finished { conn: self.armed.disarm(), section: Section { value, waited, held, error }, was_killed }
     }
 }
 
-impl<C: AnyOwnedConnection> HeldLock<Owned<C>> {
+impl<C: AnyOwnedConnection> ActiveSection<Owned<C>> {
     pub(crate) fn conn_ref(&self) -> &C {
         self.armed.conn()
     }

@@ -111,7 +111,7 @@ where
         E: From<diesel::result::Error>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        self.entered_mut().held_lock.transaction(work)
+        self.entered_mut().active.transaction(work)
     }
 
     /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -120,7 +120,7 @@ where
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.entered_mut().held_lock.still_holds()
+        self.entered_mut().active.still_holds()
     }
 
     /// Moves the connection to a new thread, which pings it: see
@@ -136,7 +136,7 @@ where
     ///
     /// Panics if the operating system can't start a thread. The lock is released.
     pub fn keep_alive(mut self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
-        let shown = (self.pooled().held_lock.locks().clone(), self.connection_id());
+        let shown = (self.pooled().active.locks().clone(), self.connection_id());
         let pooled = self.pooled.as_mut().expect(NOT_RELEASED);
         let turns = pooled.turn.take().into_iter().chain(pooled.other_turns.drain(..));
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).extend(turns);
@@ -154,13 +154,13 @@ where
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.pooled().held_lock.locks().as_slice()
+        self.pooled().active.locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.pooled().held_lock.session()
+        self.pooled().active.session()
     }
 
     fn release_or_hand_off(&mut self) -> Option<NamedLockError> {
@@ -187,7 +187,7 @@ where
     type Target = PooledConnection<M>;
 
     fn deref(&self) -> &PooledConnection<M> {
-        self.pooled().held_lock.conn_ref()
+        self.pooled().active.conn_ref()
     }
 }
 
@@ -197,7 +197,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     fn deref_mut(&mut self) -> &mut PooledConnection<M> {
-        self.entered_mut().held_lock.conn()
+        self.entered_mut().active.conn()
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     driver::{RESPONSE_LIMIT, status::AnyConnection},
     error::NamedLockError,
     lock::{
-        blocking::section::{HeldLock, is_held_by, release_kept, was_held},
+        blocking::section::{ActiveSection, is_held_by, release_kept, was_held},
         owned::Owned,
     },
     name::LockName,
@@ -23,13 +23,13 @@ use crate::{
         group::{Group, Member},
         line,
     },
-    section::{hold::Hold, log_line::TARGET, outcome::Section},
+    section::{log_line::TARGET, outcome::Section, tracker::LockTracker},
     session::ConnectionId,
     statement::holder::ServerIncarnation,
 };
 
 pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;
-pub(super) type HeldPooledLock<M> = HeldLock<Owned<PooledConnection<M>>>;
+pub(super) type HeldPooledLock<M> = ActiveSection<Owned<PooledConnection<M>>>;
 
 /// A section that holds its lock. If it is dropped, the lock is released before the turns end.
 pub(super) struct PooledLock<M>
@@ -37,7 +37,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    pub(super) held_lock: HeldPooledLock<M>,
+    pub(super) active: HeldPooledLock<M>,
     /// `None` if another thread may acquire such a lock, too.
     pub(super) turn: Option<Turn<M>>,
     pub(super) other_turns: Vec<Turn<M>>,
@@ -60,7 +60,7 @@ where
 
     /// Runs the caller's code. If it panics, the section ends first.
     pub(super) fn run<T>(mut self, work: impl FnOnce(&mut HeldPooledLock<M>) -> T) -> (Self, T) {
-        match catch_unwind(AssertUnwindSafe(|| work(&mut self.held_lock))) {
+        match catch_unwind(AssertUnwindSafe(|| work(&mut self.active))) {
             Ok(value) => (self, value),
             Err(panic) => {
                 self.end_after_panic();
@@ -83,7 +83,7 @@ where
         let can_hand_off = self.can_hand_off(hand_offs);
         if can_hand_off {
             // This comes first, so that the confirmation also shows that the session has survived it.
-            self.held_lock.clear_cache_if_failed();
+            self.active.clear_cache_if_failed();
         }
         let (section, handed_off) = if !can_hand_off {
             (self.release(value), None)
@@ -108,16 +108,16 @@ where
 
     fn can_hand_off(&mut self, hand_offs: &HandOffs) -> bool {
         let can_pass = || self.turn.as_ref().is_some_and(Turn::<M>::can_pass);
-        self.hands_off && hand_offs.may_follow(self.count) && can_pass() && self.held_lock.has_no_transaction()
+        self.hands_off && hand_offs.may_follow(self.count) && can_pass() && self.active.has_no_transaction()
     }
 
     /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof
     /// by the other.
-    fn join_group(&self, is_trusted: bool) -> Option<Member<Holder>> {
+    fn join_group(&self, is_trusted: bool) -> Option<Member<HolderSession>> {
         let confirmations = self
             .confirmations
             .as_ref()
-            .filter(|confirmations| is_trusted && may_join(confirmations, self.held_lock.held()))?;
+            .filter(|confirmations| is_trusted && may_join(confirmations, self.active.held()))?;
         self.turn.as_ref()?.is_only_one().then(|| confirmations.join())
     }
 
@@ -126,13 +126,15 @@ where
     fn is_confirmed(&mut self, is_grouped: bool) -> bool {
         match &self.confirmations {
             None if is_grouped => {
-                let session = self.held_lock.session();
-                self.confirmations =
-                    self.held_lock.confirmed_on().map(|server| PendingConfirmations::new(Holder { session, server }));
+                let session = self.active.session();
+                self.confirmations = self
+                    .active
+                    .confirmed_on()
+                    .map(|server| PendingConfirmations::new(HolderSession { session, server }));
                 self.confirmations.is_some()
             }
             confirmations => {
-                let is_confirmed = self.held_lock.is_confirmed();
+                let is_confirmed = self.active.is_confirmed();
                 confirmations.iter().filter(|_| is_confirmed).for_each(PendingConfirmations::prove);
                 is_confirmed
             }
@@ -140,9 +142,9 @@ where
     }
 
     fn release<T>(self, value: T) -> Section<T> {
-        let Self { held_lock, turn, other_turns, confirmations, .. } = self;
+        let Self { active, turn, other_turns, confirmations, .. } = self;
         confirmations.iter().for_each(PendingConfirmations::expect_release);
-        let (conn, section) = held_lock.finish(value);
+        let (conn, section) = active.finish(value);
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held(section.error.as_ref())));
         // Before the turn ends, because the next thread may need this connection.
         drop(conn);
@@ -153,9 +155,9 @@ where
     /// Ends the section after a panic of the closure. Nothing panics here again.
     pub(super) fn end_after_panic(self) {
         self.expect_end();
-        let Self { held_lock, turn, other_turns, confirmations, .. } = self;
+        let Self { active, turn, other_turns, confirmations, .. } = self;
         confirmations.iter().for_each(PendingConfirmations::expect_release);
-        let (conn, was_held) = held_lock.end_after_panic();
+        let (conn, was_held) = active.end_after_panic();
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         drop(conn);
         drop((turn, other_turns));
@@ -164,10 +166,10 @@ where
     /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the
     /// hand-off.
     fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
-        let Self { held_lock, turn, count, confirmations, .. } = self;
-        let (Owned(conn), section, hold) = held_lock.keep(value);
+        let Self { active, turn, count, confirmations, .. } = self;
+        let (Owned(conn), section, tracker) = active.keep(value);
         let count = count.longer();
-        match turn.expect(HAS_TURN).pass(Held { conn, hold, count, confirmations }.into_hand_off()) {
+        match turn.expect(HAS_TURN).pass(LockedConnection { conn, tracker, count, confirmations }.into_hand_off()) {
             Ok(()) => (section, Some(count.hand_offs)),
             Err((turn, hand_off)) => {
                 drop(hand_off);
@@ -181,38 +183,38 @@ where
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
 /// Releases the lock when it is dropped anywhere on its way.
-pub(super) type HandOff<M> = ScopeGuard<Held<M>, fn(Held<M>)>;
+pub(super) type HandOff<M> = ScopeGuard<LockedConnection<M>, fn(LockedConnection<M>)>;
 
 /// A connection whose session holds the lock: the server has just confirmed that, or it is still to be proven.
-pub(super) struct Held<M: ManageConnection> {
+pub(super) struct LockedConnection<M: ManageConnection> {
     pub(super) conn: PooledConnection<M>,
-    pub(super) hold: Hold,
+    pub(super) tracker: LockTracker,
     pub(super) count: HandOffCount,
     pub(super) confirmations: Option<PendingConfirmations>,
 }
 
-impl<M> Held<M>
+impl<M> LockedConnection<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
     pub(super) fn into_hand_off(self) -> HandOff<M> {
         scopeguard::guard(self, |held| {
-            let Self { mut conn, hold, confirmations, .. } = held;
+            let Self { mut conn, tracker, confirmations, .. } = held;
             confirmations.iter().for_each(PendingConfirmations::expect_release);
-            let was_held = release_kept(&mut conn, hold);
+            let was_held = release_kept(&mut conn, tracker);
             confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         })
     }
 }
 
 /// The session that holds the lock, as other sessions of the same server see it.
-pub(super) struct Holder {
+pub(super) struct HolderSession {
     pub(super) session: ConnectionId,
     pub(super) server: ServerIncarnation,
 }
 
-pub(super) type PendingConfirmations = Group<Holder>;
+pub(super) type PendingConfirmations = Group<HolderSession>;
 
 /// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it
 /// queries the server itself.
@@ -231,7 +233,7 @@ pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> 
 /// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind
 /// it, because any session can query the holder of a lock.
 pub(super) fn wait_for_confirmation<M>(
-    member: &Member<Holder>,
+    member: &Member<HolderSession>,
     name: &LockName,
     pool: &Pool<M>,
 ) -> Option<NamedLockError>
@@ -239,7 +241,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    let Holder { session, server } = member.holder();
+    let HolderSession { session, server } = member.holder();
     let mut pause = MAX_UNCONFIRMED_TIME;
     loop {
         match member.wait(Some(Instant::now() + pause)) {

@@ -7,7 +7,7 @@ use scopeguard::ScopeGuard;
 
 use super::{
     NamedLockPool, NamedLockPoolBuilder,
-    hand_off::{HandOff, Held, HeldPooledLock, PooledLock, Turn},
+    hand_off::{HandOff, HeldPooledLock, LockedConnection, PooledLock, Turn},
 };
 use crate::{
     driver::status::AnyConnection,
@@ -47,8 +47,8 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     ) -> Result<Section<Result<T, E>>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (mut pooled, result) = self.enter(true)?.run(|held_lock| work(held_lock.conn()));
-        pooled.held_lock.note_result(&result);
+        let (mut pooled, result) = self.enter(true)?.run(|active| work(active.conn()));
+        pooled.active.note_result(&result);
         let is_trusted = result.is_ok();
         Ok(pooled.release_or_hand_off(options, names, result, is_trusted))
     }
@@ -59,7 +59,7 @@ where
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
     ) -> Result<Section<T>, NamedLockError> {
         let (options, names) = (self.options, self.lock.names());
-        let (pooled, value) = self.enter(true)?.run(|held_lock| work(held_lock.conn()));
+        let (pooled, value) = self.enter(true)?.run(|active| work(active.conn()));
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
@@ -69,7 +69,7 @@ where
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
             self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_failure(names, error))?;
-        let (pooled, ()) = pooled.run(|held_lock| hand_offs.report_waited(names, held_lock.waited(), self.waits));
+        let (pooled, ()) = pooled.run(|active| hand_offs.report_waited(names, active.waited(), self.waits));
         Ok(pooled)
     }
 
@@ -84,16 +84,16 @@ where
         let turn_of = |name| self.wait_for_turn(name, false).map(|(turn, _)| turn);
         let other_turns = others.iter().map(turn_of).collect::<Result<Vec<_>, _>>()?;
         self.waits.in_queue = self.request.deadline.elapsed();
-        let (held_lock, count, confirmations) = match hand_off.map(ScopeGuard::into_inner) {
-            Some(Held { conn, hold, count, confirmations }) => {
-                (section::resume(Owned(conn), hold, self.waits.in_queue), count, confirmations)
+        let (active, count, confirmations) = match hand_off.map(ScopeGuard::into_inner) {
+            Some(LockedConnection { conn, tracker, count, confirmations }) => {
+                (section::resume(Owned(conn), tracker, self.waits.in_queue), count, confirmations)
             }
             None => (self.begin(turn.iter().chain(&other_turns))?, HandOffCount::new(), None),
         };
-        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(held_lock.session().get()));
+        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(active.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
-        Ok(PooledLock { held_lock, turn, other_turns, count, confirmations, hands_off })
+        Ok(PooledLock { active, turn, other_turns, count, confirmations, hands_off })
     }
 
     fn wait_for_turn(
@@ -146,7 +146,7 @@ where
             expect_within(deadline.at_most(Duration::MAX));
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             match section::begin(conn, self.lock.locks().clone(), request) {
-                Ok(held_lock) => return Ok(held_lock),
+                Ok(active) => return Ok(active),
                 Err((_, NamedLockError::Broken { .. })) if others > 0 && !deadline.has_expired() => {
                     others -= 1;
                 }

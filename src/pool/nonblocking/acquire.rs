@@ -23,13 +23,13 @@ use crate::{
         NamedLock,
         nonblocking::{
             cancel::CloseOnDrop,
-            section::{AcquireFailure, HeldLock, begin_on},
+            section::{AcquireFailure, ActiveSection, begin_on},
         },
         owned::Owned,
     },
     name::{LockName, slots::Wanted},
     pool::protocol::HandOffCount,
-    section::{acquire::Request, hold::Hold},
+    section::{acquire::Request, tracker::LockTracker},
     statement::backend::NamedLockBackend,
 };
 
@@ -37,7 +37,7 @@ use crate::{
 /// block a caller who needs only some of them.
 const SHORT_LIMIT: Duration = Duration::from_millis(500);
 
-type Acquired<C> = Result<HeldLock<Owned<C>>, AcquireFailure<Owned<C>>>;
+type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;
 
 /// The turn for the first name, if the section needs one, and those for the other names.
 pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
@@ -52,7 +52,7 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     turns: &mut Turns<P, DB>,
 ) -> Acquired<P::Connection> {
     let hands_off = shared.hand_offs.are_for(lock, &request);
-    let armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(lock.locks().clone()))
+    let armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(lock.locks().clone()))
         .counted_in(shared.closing.clone());
     // A future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
@@ -98,14 +98,14 @@ async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
     // Even a wait for one lock has a limit, because its connection may be dead.
     let deadline = Instant::now() + RESPONSE_LIMIT;
-    let held_lock = loop {
+    let active = loop {
         match timeout(SHORT_LIMIT, &mut pending).await {
-            Ok(Ok(held_lock)) => break held_lock,
+            Ok(Ok(active)) => break active,
             Ok(Err(failure)) => return drop(failure.into_parts()),
             Err(_) if is_single && shared.queue.waiting(&lock.names()[0]) > 0 && Instant::now() < deadline => {}
             Err(_) => return,
         }
     };
-    let kill_on_drop = KillOnDrop::new(&shared, held_lock.session(), held_lock.locks());
-    PooledLock { held_lock, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;
+    let kill_on_drop = KillOnDrop::new(&shared, active.session(), active.locks());
+    PooledLock { active, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;
 }

@@ -16,7 +16,7 @@ use crate::{
         nonblocking::{
             NamedLock,
             keep_alive::{self, Watchable, WatchedGuard},
-            section::HeldLock,
+            section::ActiveSection,
             transaction::transaction,
             work::AsyncWork,
         },
@@ -85,8 +85,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
             + 'a,
         'a: 'c,
     {
-        let scope = self.pooled.held_lock.idle_scope();
-        async move { scope.run(pin!(transaction(self.pooled.held_lock.conn(), work))).await }
+        let scope = self.pooled.active.idle_scope();
+        async move { scope.run(pin!(transaction(self.pooled.active.conn(), work))).await }
     }
 
     /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -97,7 +97,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.pooled.held_lock.still_holds().await
+        self.pooled.active.still_holds().await
     }
 
     /// Moves the connection to a new task, which pings it: see
@@ -118,19 +118,19 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// Returns the names, each once, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
-        self.pooled.held_lock.locks().as_slice()
+        self.pooled.active.locks().as_slice()
     }
 
     /// Returns the id of the session that acquired the lock.
     #[must_use]
     pub fn connection_id(&self) -> ConnectionId {
-        self.pooled.held_lock.session()
+        self.pooled.active.session()
     }
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Watchable for PooledGuard<P, DB> {
-    fn held_lock(&mut self) -> &mut HeldLock<Owned<Self::Target>> {
-        &mut self.pooled.held_lock
+    fn active(&mut self) -> &mut ActiveSection<Owned<Self::Target>> {
+        &mut self.pooled.active
     }
 }
 
@@ -138,13 +138,13 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Deref for PooledGuard<P, DB> {
     type Target = P::Connection;
 
     fn deref(&self) -> &P::Connection {
-        self.pooled.held_lock.conn_ref()
+        self.pooled.active.conn_ref()
     }
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> DerefMut for PooledGuard<P, DB> {
     fn deref_mut(&mut self) -> &mut P::Connection {
-        self.pooled.held_lock.conn()
+        self.pooled.active.conn()
     }
 }
 

@@ -10,14 +10,14 @@ use crate::{
     lock::{
         nonblocking::{
             cancel::{AnyOwnedConnection, CloseOnDrop, OwnedConnection, kill_on_drop},
-            section::{Finished, HeldLock},
+            section::{ActiveSection, Finished},
         },
         owned::Owned,
     },
     name::{LockName, names::Names},
     pool::protocol::{HandOffCount, HandOffs},
     queue::{line, tasks::Tasks},
-    section::{hold::Hold, kill::kill_holder, log_line, outcome::Section},
+    section::{kill::kill_holder, log_line, outcome::Section, tracker::LockTracker},
     session::ConnectionId,
     statement::backend::NamedLockBackend,
 };
@@ -34,7 +34,7 @@ pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
 /// A section that holds its lock. If it is dropped, its session is discarded before its turns end: in the order of
 /// these fields.
 pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
-    pub(super) held_lock: HeldLock<Owned<P::Connection>>,
+    pub(super) active: ActiveSection<Owned<P::Connection>>,
     pub(super) kill_on_drop: KillOnDrop<P, DB>,
     /// `None` if another task may acquire such a lock, too.
     pub(super) turn: Option<Turn<P, DB>>,
@@ -55,7 +55,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     ) -> Section<T> {
         let can_pass = self.turn.as_ref().is_some_and(Turn::<P, DB>::can_pass);
         let is_kept = self.hands_off && hand_offs.may_follow(self.count) && can_pass && {
-            self.held_lock.has_no_transaction() && self.held_lock.is_confirmed().await
+            self.active.has_no_transaction() && self.active.is_confirmed().await
         };
         let (section, handed_off) = if is_kept { self.hand_off(value).await } else { (self.end(value).await, None) };
         hand_offs.report_end(names, &section, handed_off);
@@ -81,8 +81,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     }
 
     async fn end_and<T>(self, value: T, give_back: fn(P::Connection)) -> Section<T> {
-        let Self { held_lock, mut kill_on_drop, turn, other_turns, .. } = self;
-        let Finished { conn: Owned(conn), section, was_killed } = held_lock.finish(value).await;
+        let Self { active, mut kill_on_drop, turn, other_turns, .. } = self;
+        let Finished { conn: Owned(conn), section, was_killed } = active.finish(value).await;
         if !was_killed {
             kill_on_drop.disarm();
         }
@@ -95,8 +95,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
 
     /// Hands off the lock to the next task, or releases it if that task has left. Returns the number of the hand-off.
     async fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
-        let Self { held_lock, mut kill_on_drop, turn, count, .. } = self;
-        let (section, armed) = held_lock.keep(value);
+        let Self { active, mut kill_on_drop, turn, count, .. } = self;
+        let (section, armed) = active.keep(value);
         let count = count.longer();
         match turn.expect(HAS_TURN).pass(HandOff { armed, count }) {
             Ok(()) => {
@@ -117,10 +117,10 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
 
 /// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
 async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
-    let (conn, hold) = armed.parts();
-    let released = hold.release::<Nonblocking, _>(conn).await;
-    log_line::hand_off_unclaimed(hold, &released);
-    let was_killed = hold.was_killed();
+    let (conn, tracker) = armed.parts();
+    let released = tracker.release::<Nonblocking, _>(conn).await;
+    log_line::hand_off_unclaimed(tracker, &released);
+    let was_killed = tracker.was_killed();
     drop(armed.disarm());
     was_killed
 }
@@ -165,7 +165,7 @@ const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 async fn kill<P: ConnectionPool<DB>, DB: NamedLockBackend>(pool: &P, session: ConnectionId, names: Names) {
     // A statement that outlasts this ends by itself.
     let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
-    let mut armed = CloseOnDrop::new(Closable::new(Owned(conn)), Hold::new(names.clone()));
+    let mut armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(names.clone()));
     // All of them were acquired by that session.
     let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
     drop(armed.disarm());

@@ -23,7 +23,7 @@ use crate::{
     lock::{
         NamedLock,
         nonblocking::{
-            section::HeldLock,
+            section::ActiveSection,
             transaction::transaction,
             work::{AsyncWork, caught},
         },
@@ -58,8 +58,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
-        let scope = pooled.held_lock.idle_scope();
-        let outcome = scope.run(pin!(caught(async { work(pooled.held_lock.conn()).await }))).await;
+        let scope = pooled.active.idle_scope();
+        let outcome = scope.run(pin!(caught(async { work(pooled.active.conn()).await }))).await;
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
@@ -74,8 +74,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
-        let scope = pooled.held_lock.idle_scope();
-        let outcome = scope.run(pin!(caught(transaction(pooled.held_lock.conn(), work)))).await;
+        let scope = pooled.active.idle_scope();
+        let outcome = scope.run(pin!(caught(transaction(pooled.active.conn(), work)))).await;
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
@@ -86,7 +86,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
         let pooled = pooled.inspect_err(|error| hand_offs.report_failure(names, error))?;
-        hand_offs.report_waited(names, pooled.held_lock.waited(), self.waits);
+        hand_offs.report_waited(names, pooled.active.waited(), self.waits);
         Ok(pooled)
     }
 
@@ -102,16 +102,16 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         }
         self.waits.in_queue = self.request.deadline.elapsed();
         let mut turns = (turn, other_turns);
-        let (held_lock, count) = match hand_off {
-            Some(HandOff { armed, count }) => (HeldLock::resume(armed, self.waits.in_queue), count),
+        let (active, count) = match hand_off {
+            Some(HandOff { armed, count }) => (ActiveSection::resume(armed, self.waits.in_queue), count),
             None => (self.begin(&mut turns).await?, HandOffCount::new()),
         };
         let (turn, other_turns) = turns;
-        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(held_lock.session().get()));
+        turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(active.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
-        let kill_on_drop = KillOnDrop::new(&self.shared, held_lock.session(), held_lock.locks());
-        Ok(PooledLock { held_lock, kill_on_drop, turn, other_turns, count, hands_off })
+        let kill_on_drop = KillOnDrop::new(&self.shared, active.session(), active.locks());
+        Ok(PooledLock { active, kill_on_drop, turn, other_turns, count, hands_off })
     }
 
     async fn wait_for_turn(
@@ -141,14 +141,14 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
     /// restarted.
-    async fn begin(&mut self, turns: &mut Turns<P, DB>) -> Result<HeldLock<Owned<P::Connection>>, NamedLockError> {
+    async fn begin(&mut self, turns: &mut Turns<P, DB>) -> Result<ActiveSection<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut others = self.shared.pool.size();
         loop {
             let conn = self.check_out().await?;
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             let failure = match acquire(&self.shared, conn, &self.lock, request, turns).await {
-                Ok(held_lock) => return Ok(held_lock),
+                Ok(active) => return Ok(active),
                 Err(failure) => failure,
             };
             if failure.is_broken() && others > 0 && !deadline.has_expired() {

@@ -52,7 +52,7 @@ fn each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Exchange
 
 /// Whatever the session holds afterwards, it did not hold before.
 fn none_held_before(names: &[LockName]) -> impl Iterator<Item = Exchange> + use<'_> {
-    let free = Some(Holding { own_session: OWN, holder: None, in_transaction: Some(false) });
+    let free = Some(LockOwnership { own_session: OWN, holder: None, in_transaction: Some(false) });
     names.iter().map(move |name| Exchange::WhoHolds(name.to_string(), free))
 }
 
@@ -98,7 +98,7 @@ fn exchanges_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize
     let holding = |index| {
         response.map(|held| {
             let holder = (*held == Some(index)).then_some(own_session);
-            Holding { own_session, holder, in_transaction: Some(false) }
+            LockOwnership { own_session, holder, in_transaction: Some(false) }
         })
     };
     let names = query.names[..known].iter().enumerate();

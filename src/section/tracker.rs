@@ -20,7 +20,7 @@ use crate::{
     error::NamedLockError,
     name::{LockName, names::Names, slots::Slots},
     session::ConnectionId,
-    statement::{holder::Holding, session::Timeouts, slots::CountHeld},
+    statement::{holder::LockOwnership, session::Timeouts, slots::CountHeld},
 };
 
 /// The locks of one section that a session holds, or may hold.
@@ -28,7 +28,7 @@ use crate::{
 /// It exists before the first statement is sent and is updated after each one, so it always says what is left to be
 /// released.
 #[derive(Debug)]
-pub(crate) struct Hold {
+pub(crate) struct LockTracker {
     pub(super) names: Names,
     /// The session that holds the locks, once there is one.
     pub(super) session: ConnectionId,
@@ -56,7 +56,7 @@ pub(crate) struct Hold {
     needs_writable: Option<Arc<AtomicBool>>,
 }
 
-impl Hold {
+impl LockTracker {
     pub(crate) fn new(names: Names) -> Self {
         Self {
             names,
@@ -146,7 +146,7 @@ impl Hold {
         self.is_confirmed_by(found).then_some(server)
     }
 
-    fn is_confirmed_by(&self, found: Holding) -> bool {
+    fn is_confirmed_by(&self, found: LockOwnership) -> bool {
         found.own_session == self.session && found.is_own_session() && found.in_transaction != Some(true)
     }
 
