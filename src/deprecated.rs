@@ -16,7 +16,7 @@ use diesel::{
 #[doc(hidden)]
 pub use crate::migration::{MIGRATIONS, MigrationExt};
 use crate::{
-    driver::status::NamedLockConnection,
+    driver::connection::NamedLockConnection,
     error::NamedLockError,
     fence::{FenceError, next_token},
     lock::{NamedLock, blocking::section::enter, watch::Watch},

@@ -165,7 +165,7 @@ mod time;
 pub use self::deprecated::*;
 #[cfg(feature = "blocking")]
 pub use self::{
-    driver::status::{AnyConnection, NamedLockConnection},
+    driver::connection::{AnyConnection, NamedLockConnection},
     lock::blocking::{ext::NamedLockExt, guard::NamedLockGuard, keep_alive::WatchedGuard},
 };
 pub use self::{

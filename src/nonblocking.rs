@@ -27,7 +27,7 @@
 //! [The guide](crate::docs::nonblocking#cancellation) says how soon, and why not to cancel a single statement.
 
 pub use crate::{
-    driver::status::nonblocking::{AnyConnection, NamedLockConnection},
+    driver::connection::nonblocking::{AnyConnection, NamedLockConnection},
     lock::nonblocking::{
         NamedLock,
         cancel::{AnyOwnedConnection, OwnedConnection},

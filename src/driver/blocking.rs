@@ -16,9 +16,11 @@ use diesel::{
 };
 
 use super::{
-    Driver, cache, hook,
+    Driver, cache,
+    connection::AnyConnection,
+    hook,
     retry::{Failed, error_number},
-    status::{self, AnyConnection},
+    status,
 };
 use crate::statement::{
     Select, Statement,

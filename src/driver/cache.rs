@@ -11,7 +11,7 @@ use diesel::{
 };
 use scopeguard::ScopeGuard;
 
-use super::{hook, kind::wraps_async, status::AnyConnection};
+use super::{connection::AnyConnection, hook, kind::wraps_async};
 use crate::statement::backend::NamedLockBackend;
 
 /// `KILL QUERY` may interrupt the probe, too.

@@ -22,7 +22,7 @@ use tokio::task::{consume_budget, unconstrained};
 
 use super::{
     access::{Access, Reborrowed},
-    status::nonblocking::AnyConnection,
+    connection::nonblocking::AnyConnection,
 };
 use crate::statement::{
     backend::{NamedLockBackend, Sql},

@@ -6,7 +6,7 @@ use std::any::Any;
 
 use diesel::connection::{DynInstrumentation, Instrumentation, InstrumentationEvent};
 
-use super::{kind::wraps_async, status::AnyConnection};
+use super::{connection::AnyConnection, kind::wraps_async};
 
 struct Hook {
     has_failed: bool,

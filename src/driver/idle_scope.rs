@@ -7,10 +7,7 @@ use std::{pin::Pin, ptr, time::Duration};
 
 use tokio::task::futures::TaskLocalFuture;
 
-use super::{
-    RESPONSE_LIMIT,
-    status::nonblocking::{self as status, AnyConnection},
-};
+use super::{RESPONSE_LIMIT, connection::nonblocking::AnyConnection, status::nonblocking as status};
 
 tokio::task_local! {
     static CURRENT: IdleScope;

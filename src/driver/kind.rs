@@ -6,7 +6,7 @@
 
 use std::any::type_name;
 
-use super::status::AnyConnection;
+use super::connection::AnyConnection;
 
 const POOLS: [&str; 4] = ["r2d2", "bb8", "deadpool", "mobc"];
 /// The crates whose pools, managers and connections act on the mark. With diesel-async 0.9, mobc does not.

@@ -5,6 +5,7 @@ pub(crate) mod blocking;
 pub(crate) mod cache;
 #[cfg(feature = "async")]
 pub(crate) mod close;
+pub(crate) mod connection;
 pub(crate) mod hook;
 #[cfg(feature = "async")]
 pub(crate) mod idle_scope;

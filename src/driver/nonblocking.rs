@@ -20,11 +20,8 @@ use futures_core::Stream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Driver,
-    close::Handle,
-    idle_scope::response_limit,
-    out_of_sync::OutOfSync,
-    status::nonblocking::{self as status, AnyConnection},
+    Driver, close::Handle, connection::nonblocking::AnyConnection, idle_scope::response_limit, out_of_sync::OutOfSync,
+    status::nonblocking as status,
 };
 use crate::statement::{
     Statement,

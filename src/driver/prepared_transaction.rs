@@ -8,11 +8,7 @@ use diesel::{
     result::{Error, QueryResult},
 };
 
-use super::{
-    cache,
-    status::{self, AnyConnection},
-    transaction::Commit,
-};
+use super::{cache, connection::AnyConnection, status, transaction::Commit};
 use crate::statement::backend::NamedLockBackend;
 
 const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;

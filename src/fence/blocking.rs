@@ -4,7 +4,7 @@ use super::{FenceError, FencingToken, protocol};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     error::NamedLockError,
     name::LockName,

@@ -2,7 +2,7 @@
 
 use super::{FenceError, FencingToken, protocol};
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     error::NamedLockError,
     lock::nonblocking::cancel::{finished, poison_on_drop},
     name::LockName,

@@ -21,7 +21,7 @@ use crate::{
     driver::{
         access::Within,
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     lock::{
         blocking::{

@@ -16,7 +16,7 @@ use super::{
     status,
 };
 use crate::{
-    driver::{access::Within, nonblocking::Nonblocking, status::nonblocking::AnyConnection},
+    driver::{access::Within, connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     error::NamedLockError,
     job,
     lock::{

@@ -22,7 +22,7 @@ use crate::{
     driver::{
         RESPONSE_LIMIT,
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     error::{
         NamedLockError,

@@ -9,8 +9,9 @@ use super::{sql::applied_versions, versions};
 use crate::driver::{
     blocking::{Blocking, ready},
     cache,
+    connection::AnyConnection,
     retry::pauses,
-    status::{self, AnyConnection},
+    status,
     transaction::{commit, commit_with_retry, roll_back},
 };
 

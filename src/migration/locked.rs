@@ -16,7 +16,8 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         cache,
-        status::{self, AnyConnection},
+        connection::AnyConnection,
+        status,
         transaction::commit_with_retry,
     },
     error::NamedLockError,

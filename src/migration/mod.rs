@@ -154,7 +154,8 @@ use crate::{
     driver::{
         blocking::{Blocking, ready},
         cache,
-        status::{self, AnyConnection, NamedLockConnection},
+        connection::{AnyConnection, NamedLockConnection},
+        status,
     },
     error::NamedLockError,
     lock::NamedLock,

@@ -6,7 +6,7 @@ use super::{NamedLocks, ServerReport, error::OperatorError, protocol};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     lock::NamedLock,
     name::LockName,

@@ -5,7 +5,7 @@ use diesel::result::QueryResult;
 
 use super::{NamedLocks, OperatorError, ServerReport, protocol};
 use crate::{
-    driver::{nonblocking::Nonblocking, status::nonblocking::AnyConnection},
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     lock::nonblocking::{
         NamedLock,
         cancel::{finished, poison_on_drop},

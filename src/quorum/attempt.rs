@@ -24,7 +24,7 @@ use super::{
     same_server::find_same_server,
 };
 use crate::{
-    driver::status::{self, AnyConnection},
+    driver::{connection::AnyConnection, status},
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
 
 use super::{Nodes, Quorum, admission::Capacity, error::InvalidQuorum, node::Node, node_set::NodeSet, protocol::Rules};
-use crate::{driver::status::AnyConnection, queue::line::Queue};
+use crate::{driver::connection::AnyConnection, queue::line::Queue};
 
 /// The nodes of a [`Quorum`], and its options.
 #[must_use = "nodes do nothing without `build`"]

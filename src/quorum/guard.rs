@@ -6,7 +6,7 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
 
 use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members, message::Guard};
-use crate::{driver::status::AnyConnection, name::LockName, section::log_line::TARGET};
+use crate::{driver::connection::AnyConnection, name::LockName, section::log_line::TARGET};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///

@@ -19,7 +19,7 @@ use super::{
     node::Node,
     worker::Worker,
 };
-use crate::driver::status::AnyConnection;
+use crate::driver::connection::AnyConnection;
 
 /// When it is dropped, the thread releases what it holds.
 pub(super) struct Link<M>

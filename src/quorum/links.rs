@@ -13,7 +13,7 @@ use super::{
     responses::Late,
 };
 use crate::{
-    driver::status::{self, AnyConnection},
+    driver::{connection::AnyConnection, status},
     lock::blocking::section::kill_silently,
 };
 

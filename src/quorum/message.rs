@@ -11,7 +11,7 @@ use super::{
     admission::Admission, error::NodeState, members::Members, protocol::Order, responses::Responses, sql::ServerInfo,
 };
 use crate::{
-    driver::status::AnyConnection,
+    driver::connection::AnyConnection,
     lock::{NamedLock, blocking::guard::NamedLockGuard},
     name::LockName,
     session::IdleLimit,

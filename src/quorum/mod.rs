@@ -41,7 +41,7 @@ pub use self::{
     guard::{QuorumGuard, QuorumWatch},
 };
 use crate::{
-    driver::status::AnyConnection,
+    driver::connection::AnyConnection,
     error::NamedLockError,
     lock::NamedLock,
     name::LockName,

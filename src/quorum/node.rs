@@ -24,8 +24,8 @@ use crate::{
     driver::{
         Driver,
         blocking::{Blocking, ready},
+        connection::AnyConnection,
         retry::{UNKNOWN_VARIABLE, query_with_retry},
-        status::AnyConnection,
     },
     section::{log_line::TARGET, queries::ping},
 };

@@ -8,7 +8,7 @@ use super::node::Node;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     lock::NamedLock,
     name::LockName,

@@ -22,7 +22,8 @@ use super::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, AnyConnection},
+        connection::AnyConnection,
+        status,
     },
     error::{NamedLockError, guard::GuardError},
     lock::blocking::section::kill_silently,

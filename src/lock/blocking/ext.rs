@@ -8,7 +8,7 @@ use super::keep_alive;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::NamedLockConnection,
+        connection::NamedLockConnection,
     },
     error::NamedLockError,
     lock::{NamedLock, watch::Watch},

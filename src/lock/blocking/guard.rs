@@ -12,7 +12,7 @@ use super::{
     section::{self, ActiveSection},
 };
 use crate::{
-    driver::status::AnyConnection,
+    driver::connection::AnyConnection,
     error::{
         NamedLockError,
         guard::{GuardError, KeepAliveError},

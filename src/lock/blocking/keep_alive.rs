@@ -16,7 +16,8 @@ use std::{
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, AnyConnection},
+        connection::AnyConnection,
+        status,
     },
     error::{NamedLockError, guard::KeepAliveError},
     lock::watch::{Watch, watch_guard},

@@ -9,7 +9,7 @@ pub(crate) mod transaction;
 use self::transaction::transaction;
 use super::NamedLock;
 use crate::{
-    driver::{access::Within, status::AnyConnection},
+    driver::{access::Within, connection::AnyConnection},
     error::NamedLockError,
     section::outcome::{Section, if_free},
 };

@@ -17,8 +17,9 @@ use crate::{
     driver::{
         access::Access,
         blocking::{Blocking, ready},
-        cache, hook,
-        status::{self, AnyConnection},
+        cache,
+        connection::AnyConnection,
+        hook, status,
     },
     error::NamedLockError,
     lock::{NamedLock, owned::Owned},

@@ -5,8 +5,8 @@ use diesel::{connection::TransactionManager, result::Error};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        prepared_transaction,
-        status::{self, AnyConnection},
+        connection::AnyConnection,
+        prepared_transaction, status,
     },
     section::queries::{roll_back_plainly, roll_back_refused},
 };

@@ -15,8 +15,9 @@ use crate::{
     driver::{
         access::{Access, Reborrowed, Within},
         close::{Closable, Handle},
+        connection::nonblocking::{AnyConnection, NamedLockConnection},
         kind::Pooling,
-        status::nonblocking::{self as status, AnyConnection, NamedLockConnection},
+        status::nonblocking as status,
     },
     lock::owned::Owned,
     section::{log_line, tracker::LockTracker},

@@ -14,7 +14,7 @@ use super::{
     work::AsyncWork,
 };
 use crate::{
-    driver::{idle_scope::idle_limit, nonblocking::Nonblocking, status::nonblocking::NamedLockConnection},
+    driver::{connection::nonblocking::NamedLockConnection, idle_scope::idle_limit, nonblocking::Nonblocking},
     error::NamedLockError,
     lock::watch::Watch,
     name::LockName,

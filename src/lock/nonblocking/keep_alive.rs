@@ -22,10 +22,7 @@ use super::{
     work::caught,
 };
 use crate::{
-    driver::{
-        nonblocking::Nonblocking,
-        status::nonblocking::{self as status, AnyConnection},
-    },
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
     error::guard::KeepAliveError,
     lock::{
         owned::Owned,

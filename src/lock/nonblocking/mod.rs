@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use self::{transaction::transaction, work::AsyncWork};
 use crate::{
-    driver::{access::Within, status::nonblocking::AnyConnection},
+    driver::{access::Within, connection::nonblocking::AnyConnection},
     error::NamedLockError,
     lock,
     name::{LockName, names::Names},

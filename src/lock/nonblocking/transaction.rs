@@ -6,10 +6,7 @@ use scopeguard::ScopeGuard;
 
 use super::work::AsyncWork;
 use crate::{
-    driver::{
-        nonblocking::Nonblocking,
-        status::nonblocking::{self as status, AnyConnection},
-    },
+    driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
     section::queries::{roll_back_plainly, roll_back_refused},
 };
 

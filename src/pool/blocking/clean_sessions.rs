@@ -8,7 +8,8 @@ use log::warn;
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::{self, AnyConnection},
+        connection::AnyConnection,
+        status,
     },
     section::{
         clean::{Cleaned, clean_session},

@@ -16,7 +16,7 @@ use super::{
     section::PooledSection,
 };
 use crate::{
-    driver::status::AnyConnection,
+    driver::connection::AnyConnection,
     error::{NamedLockError, guard::KeepAliveError},
     lock::{
         NamedLock,

@@ -11,7 +11,7 @@ use scopeguard::ScopeGuard;
 
 use super::NamedLockPoolBuilder;
 use crate::{
-    driver::{RESPONSE_LIMIT, status::AnyConnection},
+    driver::{RESPONSE_LIMIT, connection::AnyConnection},
     error::NamedLockError,
     lock::{
         blocking::section::{ActiveSection, is_held_by, release_kept, was_held},

@@ -15,7 +15,7 @@ use super::{events::HandleLockEvent, protocol::HandOffs};
 use crate::{
     driver::{
         blocking::{Blocking, ready},
-        status::AnyConnection,
+        connection::AnyConnection,
     },
     error::NamedLockError,
     lock::NamedLock,

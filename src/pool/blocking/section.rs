@@ -10,7 +10,7 @@ use super::{
     hand_off::{HandOff, HeldPooledLock, LockedConnection, PooledLock, Turn},
 };
 use crate::{
-    driver::status::AnyConnection,
+    driver::connection::AnyConnection,
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,

@@ -5,7 +5,7 @@ use std::error::Error;
 use diesel::mysql::Mysql;
 
 #[cfg(any(feature = "bb8", feature = "deadpool"))]
-use crate::driver::status::nonblocking::NamedLockConnection;
+use crate::driver::connection::nonblocking::NamedLockConnection;
 use crate::{lock::nonblocking::cancel::OwnedConnection, statement::backend::NamedLockBackend};
 
 /// A pool of async connections: of bb8 (feature `bb8`), of deadpool (feature `deadpool`), or your own.
