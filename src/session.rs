@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_of_whom_the_server_tells_nothing_is_its_id() {
+    fn a_holder_without_details_is_shown_as_its_id() {
         assert_eq!(SessionInfo::new(42.into()).to_string(), "connection 42");
     }
 }

@@ -74,7 +74,7 @@ impl Deadline {
     }
 }
 
-const FIRST: Duration = Duration::from_millis(50);
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct Backoff {
     next: Duration,
@@ -83,7 +83,7 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     pub(crate) fn new(longest: Duration) -> Self {
-        Self { next: FIRST, longest: longest.max(FIRST) }
+        Self { next: FIRST_PAUSE, longest: longest.max(FIRST_PAUSE) }
     }
 
     /// Returns the next pause. Each is twice as long as the one before, and shortened by up to a half at random, so
@@ -100,30 +100,30 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    fn begun_two_seconds_ago(timeout: Timeout) -> Deadline {
+    fn started_two_seconds_ago(timeout: Timeout) -> Deadline {
         timeout.start_at(Instant::now() - Duration::from_secs(2))
     }
 
     #[test]
-    fn what_remains_never_falls_below_zero() {
-        let late = begun_two_seconds_ago(Timeout::After(Duration::from_secs(1)));
+    fn the_remaining_time_never_falls_below_zero() {
+        let late = started_two_seconds_ago(Timeout::After(Duration::from_secs(1)));
         assert_eq!(late.remaining(), Timeout::After(Duration::ZERO));
         assert!(late.has_passed());
-        let endless = begun_two_seconds_ago(Timeout::Never);
+        let endless = started_two_seconds_ago(Timeout::Never);
         assert_eq!(endless.remaining(), Timeout::Never);
         assert!(!endless.has_passed());
     }
 
     #[test]
-    fn a_limit_is_cut_by_what_remains() {
-        let deadline = begun_two_seconds_ago(Timeout::After(Duration::from_secs(5)));
+    fn at_most_is_capped_by_the_remaining_time() {
+        let deadline = started_two_seconds_ago(Timeout::After(Duration::from_secs(5)));
         assert_eq!(deadline.at_most(Duration::from_secs(1)), Duration::from_secs(1));
         assert!(deadline.at_most(Duration::from_secs(60)) <= Duration::from_secs(3));
-        assert_eq!(begun_two_seconds_ago(Timeout::Never).at_most(Duration::from_secs(60)), Duration::from_secs(60));
+        assert_eq!(started_two_seconds_ago(Timeout::Never).at_most(Duration::from_secs(60)), Duration::from_secs(60));
     }
 
     #[test]
-    fn a_timeout_beyond_all_clocks_is_no_error() {
+    fn a_timeout_that_overflows_the_clock_has_no_instant() {
         assert_eq!(Timeout::After(Duration::MAX).start().instant(), None);
     }
 }

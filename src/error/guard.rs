@@ -47,7 +47,7 @@ impl<C> Error for GuardError<C> {
 #[derive(Debug, thiserror::Error)]
 pub enum KeepAliveError<G> {
     /// The interval is zero, or so long that the server would kill the session for being idle.
-    #[error("invalid interval {interval:?}: must be greater than zero{}", below(*.longest))]
+    #[error("invalid interval {interval:?}: must be greater than zero{}", upper_bound(*.longest))]
     #[non_exhaustive]
     InvalidInterval {
         /// The guard, as it was.
@@ -68,7 +68,7 @@ pub enum KeepAliveError<G> {
     },
 }
 
-fn below(longest: Option<Duration>) -> String {
+fn upper_bound(longest: Option<Duration>) -> String {
     longest.map_or_else(String::new, |longest| format!(" and less than {longest:?}, the session's `wait_timeout`"))
 }
 

@@ -8,7 +8,10 @@ use std::{convert::Infallible, error::Error, time::Duration};
 
 use self::{
     permits::InvalidPermits,
-    text::{already_held, held_by, idle_job, left_open, state_of_swapped_session, time_breakdown, time_in_queue},
+    text::{
+        already_held, held_by, keep_alive_advice, state_of_swapped_session, time_breakdown, time_in_queue,
+        transaction_left_open,
+    },
 };
 use crate::{
     name::{InvalidName, LockName},
@@ -79,8 +82,8 @@ pub enum NamedLockError {
         /// [`NamedLockPool`](crate::pool::NamedLockPool).
         in_checkout: Duration,
         /// The session that held the lock right after the timeout, as far as the server shows it. `None` if the lock
-        /// was free again. If the time was up behind other threads of this process, the server was not queried: then it
-        /// is the connection id of the section that holds the lock, or `None` if that section waits, too.
+        /// was free again. If the time was up behind other threads of this process, the server was not queried: then
+        /// it is the connection id of the section that holds the lock, or `None` if that section waits, too.
         holder: Option<Box<SessionInfo>>,
     },
 
@@ -161,13 +164,13 @@ pub enum NamedLockError {
     /// Also returned if the closure succeeded although the `ROLLBACK` of its own transaction had failed, for example
     /// because of a `KILL QUERY`. What was open was rolled back. Diesel begins no more transactions on such a
     /// connection: drop it. A pool closes it at check-in.
-    #[error("{}", left_open(.name, *.depth))]
+    #[error("{}", transaction_left_open(.name, *.depth))]
     #[non_exhaustive]
     TransactionLeftOpen {
         /// The lock; of several, the first.
         name: LockName,
-        /// How many transactions and savepoints the closure had left open. `None` if Diesel no longer knew, because its
-        /// transaction manager was in error.
+        /// How many transactions and savepoints the closure had left open. `None` if Diesel no longer knew, because
+        /// its transaction manager was in error.
         depth: Option<u32>,
     },
 
@@ -215,7 +218,7 @@ pub enum NamedLockError {
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again{}",
-        idle_job(*.idle_limit)
+        keep_alive_advice(*.idle_limit)
     )]
     #[non_exhaustive]
     Lost {
@@ -223,8 +226,8 @@ pub enum NamedLockError {
         name: LockName,
         /// The session that held it.
         connection_id: ConnectionId,
-        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held, for
-        /// example because the closure released it by hand.
+        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held,
+        /// for example because the closure released it by hand.
         source: Option<Diesel>,
         /// The idle limit of a job that was not kept alive, if its closure may have reached it. `None` outside jobs.
         idle_limit: Option<Duration>,
@@ -364,14 +367,14 @@ impl From<diesel::result::Error> for NamedLockError {
     }
 }
 
-/// Takes an error of this crate out of Diesel's. If there is none, makes one `otherwise`.
-pub(crate) fn recover<E: Error + Send + Sync + 'static>(error: Diesel, otherwise: impl FnOnce(Diesel) -> E) -> E {
+/// Takes an error of this crate out of Diesel's. If there is none, makes one `fallback`.
+pub(crate) fn recover<E: Error + Send + Sync + 'static>(error: Diesel, fallback: impl FnOnce(Diesel) -> E) -> E {
     match error {
         Diesel::QueryBuilderError(inner) => match inner.downcast() {
             Ok(ours) => *ours,
-            Err(inner) => otherwise(Diesel::QueryBuilderError(inner)),
+            Err(inner) => fallback(Diesel::QueryBuilderError(inner)),
         },
-        error => otherwise(error),
+        error => fallback(error),
     }
 }
 

@@ -17,20 +17,20 @@ pub(crate) fn time_breakdown(waited: Duration, in_queue: Duration, in_checkout: 
         return String::new();
     }
     let on_server = waited.saturating_sub(in_queue + in_checkout);
-    in_parts(&[(in_queue, BEHIND), (in_checkout, "for a connection of the pool"), (on_server, "on the server")])
+    format_parts(&[(in_queue, IN_QUEUE), (in_checkout, "for a connection of the pool"), (on_server, "on the server")])
 }
 
 /// Formats only the time in the queue, for a section that got no connection.
 pub(crate) fn time_in_queue(in_queue: Duration) -> String {
-    in_parts(&[(in_queue, BEHIND)])
+    format_parts(&[(in_queue, IN_QUEUE)])
 }
 
-const BEHIND: &str = "behind other threads of this process";
+const IN_QUEUE: &str = "behind other threads of this process";
 
 /// Omits the parts that took less than a millisecond.
-fn in_parts(parts: &[(Duration, &str)]) -> String {
+fn format_parts(parts: &[(Duration, &str)]) -> String {
     let long = parts.iter().filter(|(time, _)| *time >= Duration::from_millis(1));
-    let long: Vec<_> = long.map(|(time, on)| format!("{time:.3?} {on}")).collect();
+    let long: Vec<_> = long.map(|(time, label)| format!("{time:.3?} {label}")).collect();
     if long.is_empty() { String::new() } else { format!(" ({})", long.join(", ")) }
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn already_held(name: &LockName, connection_id: Option<ConnectionId>)
     }
 }
 
-pub(crate) fn idle_job(idle_limit: Option<Duration>) -> String {
+pub(crate) fn keep_alive_advice(idle_limit: Option<Duration>) -> String {
     idle_limit.map_or_else(String::new, |limit| {
         format!("; if the job may leave its connection unused for its idle limit of {limit:?}, use `run_kept_alive`")
     })
@@ -62,7 +62,7 @@ pub(crate) fn state_of_swapped_session(expected: ConnectionId, ended: bool, fail
     }
 }
 
-pub(crate) fn left_open(name: &LockName, depth: Option<u32>) -> String {
+pub(crate) fn transaction_left_open(name: &LockName, depth: Option<u32>) -> String {
     let (levels, fix) = match depth {
         Some(depth) => (format!("depth {depth}"), "commit it before the section ends (`conn.transaction`)"),
         None => {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_took_time_is_told() {
+    fn time_breakdown_omits_parts_below_a_millisecond() {
         let instant = Duration::from_nanos(1);
         assert_eq!(time_breakdown(ms(3), Duration::ZERO, Duration::ZERO), "");
         assert_eq!(time_breakdown(ms(3), ms(3), Duration::ZERO), " (3.000ms behind other threads of this process)");
@@ -101,7 +101,7 @@ mod tests {
 
     /// As a report of the whole chain shows it.
     #[test]
-    fn the_cause_is_told_once() {
+    fn the_cause_appears_once_in_the_error_chain() {
         let name = || LockName::new("shop:stock").unwrap();
         let cause = || diesel::result::Error::QueryBuilderError("out of order".into());
         let no_connection = NamedLockError::NoConnection {

@@ -79,7 +79,7 @@ impl Member {
 
 /// Reads what [`Member::name_in`] has written, also in the lower case of MySQL's lists. `None` if the lock is of no
 /// family.
-pub(crate) fn read_lock_name(lock: &str) -> Option<(LockName, FamilyKind, Member)> {
+pub(crate) fn parse_lock_name(lock: &str) -> Option<(LockName, FamilyKind, Member)> {
     let (family, member) = lock.rsplit_once('#')?;
     let member = match member {
         TURNSTILE => Member::Turnstile,
@@ -114,24 +114,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_name_of_each_lock_is_read_as_it_was_written(name in any_name(), kind in any_kind(), member in any_member()) {
+        fn parsing_a_members_name_returns_its_parts(name in any_name(), kind in any_kind(), member in any_member()) {
             let lock = member.name_in(&kind.family(&name));
-            prop_assert_eq!(read_lock_name(lock.as_str()), Some((name.clone(), kind, member)));
+            prop_assert_eq!(parse_lock_name(lock.as_str()), Some((name.clone(), kind, member)));
             // MySQL.
             let lower = LockName::new(name.as_str().to_lowercase()).unwrap();
-            prop_assert_eq!(read_lock_name(&lock.as_str().to_lowercase()), Some((lower, kind, member)));
+            prop_assert_eq!(parse_lock_name(&lock.as_str().to_lowercase()), Some((lower, kind, member)));
         }
 
         #[test]
-        fn what_is_read_is_what_would_be_written(lock in "[a:#]{0,3}(:permit|:shared|:Permit)?#?(wait|[+0-9]{1,3}|x)?") {
-            if let Some((name, kind, member)) = read_lock_name(&lock) {
+        fn a_parsed_name_formats_back_to_the_same_text(lock in "[a:#]{0,3}(:permit|:shared|:Permit)?#?(wait|[+0-9]{1,3}|x)?") {
+            if let Some((name, kind, member)) = parse_lock_name(&lock) {
                 prop_assert_eq!(member.name_in(&kind.family(&name)), LockName::new(&lock).unwrap());
             }
         }
     }
 
     #[test]
-    fn a_lock_that_only_looks_similar_is_not_read() {
+    fn a_name_that_only_looks_similar_is_not_parsed() {
         let long = format!("{}:permit#1", "x".repeat(53));
         let others = [
             "order#1",
@@ -158,7 +158,7 @@ mod tests {
             &long,
         ];
         for other in others {
-            assert_eq!(read_lock_name(other), None, "{other:?}");
+            assert_eq!(parse_lock_name(other), None, "{other:?}");
         }
     }
 }

@@ -84,7 +84,7 @@ mod tests {
 
     /// If this fails, the table was changed, and the fencing tokens of some names would start at 1 again.
     #[test]
-    fn what_a_name_folds_to_never_changes() {
+    fn the_folding_table_never_changes() {
         let mut digest = Sha256::new();
         for c in basic_plane() {
             digest.update(format!("{c}{}", fold(c)));
@@ -95,16 +95,19 @@ mod tests {
 
     /// Unicode promises that a pair of letters stays one ("Character Encoding Stability Policies").
     #[test]
-    fn letters_of_the_table_are_those_of_the_compiler_which_may_know_more() {
+    fn the_table_matches_std_except_for_other_unicode_versions() {
         let same_unicode = char::UNICODE_VERSION == (17, 0, 0);
         for c in basic_plane() {
-            let (here, there) = (fold(c), c.to_lowercase().next().unwrap());
-            assert!(here == there || (!same_unicode && [here, there].contains(&c)), "{c:?}: {here:?}, {there:?}");
+            let (by_table, by_std) = (fold(c), c.to_lowercase().next().unwrap());
+            assert!(
+                by_table == by_std || (!same_unicode && [by_table, by_std].contains(&c)),
+                "{c:?}: {by_table:?}, {by_std:?}"
+            );
         }
     }
 
     #[test]
-    fn what_is_folded_stays_so() {
+    fn folding_is_idempotent() {
         assert!(basic_plane().all(|c| fold(fold(c)) == fold(c)));
         assert_eq!(folded("İSTANBUL straße 🔒Σ"), "istanbul straße 🔒σ");
     }

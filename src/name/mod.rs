@@ -326,13 +326,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_static_name_is_refused_exactly_if_another_one_is() {
+    fn from_static_refuses_the_same_names_as_new() {
         let long = "ä".repeat(65);
         let names = ["", "a", "a\0", "é", "\u{FFFF}", "\u{10000}", &long[2..], &long];
         for name in names {
             let name: &'static str = name.to_owned().leak();
-            let of_static = std::panic::catch_unwind(|| LockName::from_static(name));
-            assert_eq!(of_static.ok(), LockName::new(name).ok(), "{name:?}");
+            let from_static = std::panic::catch_unwind(|| LockName::from_static(name));
+            assert_eq!(from_static.ok(), LockName::new(name).ok(), "{name:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use super::named_locks::{LockState, NamedLocks};
 use crate::{
     name::{
         LockName,
-        family::{FamilyKind, Member, read_lock_name},
+        family::{FamilyKind, Member, parse_lock_name},
     },
     permits::SharedLock,
     session::SessionInfo,
@@ -93,19 +93,21 @@ impl NamedLocks {
         let mut locks = Vec::new();
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for lock in &self.locks {
-            match read_lock_name(&lock.name) {
+            match parse_lock_name(&lock.name) {
                 Some((name, kind, member)) => members.entry((name, kind)).or_default().push((member, lock)),
                 None => locks.push(lock.clone()),
             }
         }
-        let families: Vec<_> = members.into_iter().map(|((name, kind), members)| family(name, kind, members)).collect();
-        let is_first = |waiter: &&SessionInfo| families.iter().any(|family| family.is_first(waiter));
-        let unassigned_waiters = self.unassigned_waiters.iter().filter(|waiter| !is_first(waiter)).cloned().collect();
+        let families: Vec<_> =
+            members.into_iter().map(|((name, kind), members)| build_family(name, kind, members)).collect();
+        let is_first_in_line = |waiter: &&SessionInfo| families.iter().any(|family| family.is_first_in_line(waiter));
+        let unassigned_waiters =
+            self.unassigned_waiters.iter().filter(|waiter| !is_first_in_line(waiter)).cloned().collect();
         GroupedLocks { locks, families, unassigned_waiters }
     }
 }
 
-fn family(name: LockName, kind: FamilyKind, mut members: Vec<(Member, &LockState)>) -> LockFamily {
+fn build_family(name: LockName, kind: FamilyKind, mut members: Vec<(Member, &LockState)>) -> LockFamily {
     // The turnstile comes first, and so does the session that holds it.
     members.sort_by_key(|(member, _)| *member);
     let mut holders: Vec<FamilyHolder> = Vec::new();
@@ -122,21 +124,21 @@ fn family(name: LockName, kind: FamilyKind, mut members: Vec<(Member, &LockState
         holder.numbers.extend(member.number());
         holder.held_for = holder.held_for.min(lock.held_for);
     }
-    let has_turn = matches!(members.first(), Some((Member::Turnstile, LockState { holder: Some(_), .. })));
+    let turnstile_is_held = matches!(members.first(), Some((Member::Turnstile, LockState { holder: Some(_), .. })));
     let is_exclusive =
-        has_turn && kind == FamilyKind::Shared && holders[0].numbers.len() == SharedLock::MAX_SHARED as usize;
-    let first_in_line = (has_turn && !is_exclusive).then(|| holders.remove(0));
+        turnstile_is_held && kind == FamilyKind::Shared && holders[0].numbers.len() == SharedLock::MAX_SHARED as usize;
+    let first_in_line = (turnstile_is_held && !is_exclusive).then(|| holders.remove(0));
     if is_exclusive {
         holders[0].is_exclusive = true;
     }
     let mut family = LockFamily { name, kind, holders, first_in_line, waiters: Vec::new() };
     let waiters = members.iter().flat_map(|(_, lock)| &lock.waiters);
-    family.waiters = waiters.filter(|waiter| !family.is_first(waiter)).cloned().collect();
+    family.waiters = waiters.filter(|waiter| !family.is_first_in_line(waiter)).cloned().collect();
     family
 }
 
 impl LockFamily {
-    fn is_first(&self, session: &SessionInfo) -> bool {
+    fn is_first_in_line(&self, session: &SessionInfo) -> bool {
         self.first_in_line.as_ref().is_some_and(|first| first.session.connection_id == session.connection_id)
     }
 }
@@ -161,7 +163,7 @@ impl fmt::Display for LockFamily {
         for holder in &self.holders {
             match holder.is_exclusive {
                 true => write!(f, "\n  held exclusively by {}", holder.session)?,
-                false => write!(f, "\n  {} held by {}", list(&holder.numbers), holder.session)?,
+                false => write!(f, "\n  {} held by {}", format_numbers(&holder.numbers), holder.session)?,
             }
             if let Some(time) = holder.held_for {
                 write!(f, ", for {}s", time.as_secs())?;
@@ -170,7 +172,7 @@ impl fmt::Display for LockFamily {
         if let Some(first) = &self.first_in_line {
             write!(f, "\n  first in line: {}", first.session)?;
             if !first.numbers.is_empty() {
-                write!(f, ", holds {}", list(&first.numbers))?;
+                write!(f, ", holds {}", format_numbers(&first.numbers))?;
             }
         }
         self.waiters.iter().try_for_each(|waiter| write!(f, "\n  awaited by {waiter}"))
@@ -178,7 +180,7 @@ impl fmt::Display for LockFamily {
 }
 
 /// `#1, #2`.
-fn list(numbers: &[u32]) -> String {
+fn format_numbers(numbers: &[u32]) -> String {
     numbers.iter().map(|number| format!("#{number}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -195,12 +197,12 @@ mod tests {
         LockState { name: name.to_owned(), holder, held_for: None, waiters }
     }
 
-    fn seen(locks: Vec<LockState>) -> NamedLocks {
+    fn listing(locks: Vec<LockState>) -> NamedLocks {
         NamedLocks::new(locks, Vec::new())
     }
 
-    fn text(locks: Vec<LockState>) -> String {
-        seen(locks).grouped().to_string()
+    fn grouped_text(locks: Vec<LockState>) -> String {
+        listing(locks).grouped().to_string()
     }
 
     #[test]
@@ -219,11 +221,11 @@ mod tests {
             "  #2 held by connection 3",
             "  #3, #10 held by connection 2",
         ];
-        assert_eq!(text(locks), expected.join("\n"));
+        assert_eq!(grouped_text(locks), expected.join("\n"));
     }
 
     #[test]
-    fn the_session_that_is_first_in_line_is_no_holder_whatever_it_has_so_far() {
+    fn the_first_in_line_is_not_a_holder_even_if_it_has_some_permits() {
         let locks = vec![
             lock("mail:permit#1", 1, &[]),
             lock("mail:permit#2", 3, &[]),
@@ -245,20 +247,20 @@ mod tests {
             "  awaited by connection 4",
             "  awaited by connection 5",
         ];
-        assert_eq!(text(locks), expected.join("\n"));
+        assert_eq!(grouped_text(locks), expected.join("\n"));
     }
 
     #[test]
-    fn an_exclusive_holder_is_shown_once_and_one_that_lacks_a_lock_is_none() {
+    fn a_session_is_an_exclusive_holder_only_with_all_65_locks() {
         let names = || (1..=64).map(|slot| slot.to_string()).chain(["wait".to_owned()]);
         let held = |count: usize| {
             let held = names().skip(65 - count).map(|member| format!("index:shared#{member}"));
             held.map(|name| lock(&name, 5, &[])).collect()
         };
-        assert_eq!(text(held(65)), "shared lock `index`:\n  held exclusively by connection 5");
-        let family = &seen(held(65)).grouped().families[0];
+        assert_eq!(grouped_text(held(65)), "shared lock `index`:\n  held exclusively by connection 5");
+        let family = &listing(held(65)).grouped().families[0];
         assert_eq!((family.holders.len(), family.holders[0].lock.as_str()), (1, "index:shared#wait"));
-        let family = &seen(held(64)).grouped().families[0];
+        let family = &listing(held(64)).grouped().families[0];
         assert_eq!(
             (family.holders.len(), family.first_in_line.as_ref().map(|first| first.is_exclusive)),
             (0, Some(false))
@@ -266,11 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_is_first_in_line_is_not_listed_apart_too() {
+    fn the_first_in_line_is_removed_from_the_unassigned_waiters() {
         let unassigned_waiters = vec![session(3), session(4)];
-        let seen = NamedLocks::new(vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters);
-        assert_eq!(seen.grouped().unassigned_waiters, [session(4)]);
-        assert_eq!(seen.to_string(), seen.grouped().to_string());
+        let listing = NamedLocks::new(vec![lock("mail:permit#wait", 3, &[])], unassigned_waiters);
+        assert_eq!(listing.grouped().unassigned_waiters, [session(4)]);
+        assert_eq!(listing.to_string(), listing.grouped().to_string());
     }
 
     #[test]
@@ -278,6 +280,6 @@ mod tests {
         let since = |seconds| Some(Duration::from_secs(seconds));
         let held = |name, held_for| LockState { held_for, ..lock(name, 1, &[]) };
         let both = [("mail:permit#1", since(7)), ("mail:permit#2", since(5))].map(|(name, time)| held(name, time));
-        assert_eq!(text(both.to_vec()), "permits `mail`:\n  #1, #2 held by connection 1, for 5s");
+        assert_eq!(grouped_text(both.to_vec()), "permits `mail`:\n  #1, #2 held by connection 1, for 5s");
     }
 }

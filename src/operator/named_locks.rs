@@ -107,7 +107,7 @@ mod tests {
         let (name, held_for) = ("shop:stock".to_owned(), Some(Duration::from_millis(2_700)));
         let held = LockState { name, holder: Some(session(1)), held_for, waiters: vec![session(2), session(3)] };
         let freed = LockState { name: "shop:import".to_owned(), holder: None, held_for: None, waiters: Vec::new() };
-        let seen = NamedLocks::new(vec![held, freed], vec![session(4)]);
+        let listing = NamedLocks::new(vec![held, freed], vec![session(4)]);
         let expected = [
             "`shop:stock`: held by connection 1, for 2s",
             "  awaited by connection 2",
@@ -115,6 +115,6 @@ mod tests {
             "`shop:import`: between two holders",
             "an unknown named lock: awaited by connection 4",
         ];
-        assert_eq!(seen.to_string(), expected.join("\n"));
+        assert_eq!(listing.to_string(), expected.join("\n"));
     }
 }

@@ -47,19 +47,19 @@ pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLo
 }
 
 pub(crate) async fn holders<D: Driver<C>, C>(conn: &mut C, lock: &NamedLock) -> QueryResult<Vec<SessionInfo>> {
-    let mut found = Vec::new();
+    let mut holder_ids = Vec::new();
     for name in lock.slots().map_or(lock.names(), Slots::all) {
-        found.push(who_holds::<D, C>(conn, name).await?.holder);
+        holder_ids.push(who_holds::<D, C>(conn, name).await?.holder);
     }
     if lock.slots().is_some() {
         // The turnstile's. A session that holds it and not all slots is first in line.
-        let first = found.remove(0);
-        if found.iter().any(|holder| *holder != first) {
-            found.retain(|holder| *holder != first);
+        let turnstile_holder = holder_ids.remove(0);
+        if holder_ids.iter().any(|holder| *holder != turnstile_holder) {
+            holder_ids.retain(|holder| *holder != turnstile_holder);
         }
     }
     let mut holders: Vec<SessionInfo> = Vec::new();
-    for session in found.into_iter().flatten() {
+    for session in holder_ids.into_iter().flatten() {
         if holders.iter().all(|holder| holder.connection_id != session) {
             holders.push(describe_session::<D, C>(conn, session).await);
         }
@@ -71,8 +71,8 @@ pub(crate) async fn break_lock<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
 ) -> Result<Option<SessionInfo>, OperatorError> {
-    let found = who_holds::<D, C>(conn, name).await?;
-    let Some(session) = found.holder else { return Ok(None) };
+    let lookup = who_holds::<D, C>(conn, name).await?;
+    let Some(session) = lookup.holder else { return Ok(None) };
     let holder = describe_session::<D, C>(conn, session).await;
     Ok(kill_holder::<D, C>(conn, name, session).await?.then_some(holder))
 }

@@ -15,12 +15,12 @@ use super::{
 const LONG_SECTION: Duration = Duration::from_secs(3600);
 
 pub(crate) fn report(facts: Facts) -> ServerReport {
-    let judgements = [
-        relative,
+    let checks = [
+        compatible_product,
         unsupported_version,
         several_locks,
         galera,
-        outside_of_galeras_majority,
+        galera_without_majority,
         group_replication,
         replica,
         read_only,
@@ -31,7 +31,7 @@ pub(crate) fn report(facts: Facts) -> ServerReport {
         proxy,
         outdated_tables,
     ];
-    let mut findings: Vec<Finding> = judgements.iter().flat_map(|judge| judge(&facts)).collect();
+    let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(&facts)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     ServerReport { product: product_of(&facts), version: facts.version, findings }
 }
@@ -40,7 +40,7 @@ fn finding(topic: Topic, severity: Severity, meaning: impl Into<String>, advice:
     Finding { topic, severity, meaning: meaning.into(), advice: advice.into() }
 }
 
-fn unknown(topic: Topic, what: &str, error: &OperatorError) -> Finding {
+fn undetermined(topic: Topic, what: &str, error: &OperatorError) -> Finding {
     finding(topic, Severity::Warning, format!("Could not determine whether this server is {what}."), error.to_string())
 }
 
@@ -69,21 +69,21 @@ fn product_of(facts: &Facts) -> Product {
     }
 }
 
-fn relative(facts: &Facts) -> Vec<Finding> {
-    let of = |severity, meaning, advice| vec![finding(Topic::Compatibility, severity, meaning, advice)];
+fn compatible_product(facts: &Facts) -> Vec<Finding> {
+    let new_finding = |severity, meaning, advice| vec![finding(Topic::Compatibility, severity, meaning, advice)];
     match product_of(facts) {
-        Product::Aurora => of(
+        Product::Aurora => new_finding(
             Severity::Info,
             "This is Amazon Aurora. Named locks are known to one instance only, and are gone after a failover.",
             "Connect to the cluster's writer endpoint, never to a reader.",
         ),
-        Product::TiDb => of(
+        Product::TiDb => new_finding(
             Severity::Danger,
             "This is TiDB, which does not tell which other session holds a lock, and waits only from 1 to 3600 whole seconds. This \
              crate relies on both.",
             "Don't use this crate here.",
         ),
-        Product::Vitess => of(
+        Product::Vitess => new_finding(
             Severity::Danger,
             "This is Vitess, which accepts lock functions in plain SELECT queries only and sends them to one shard. This crate \
              is not tested there.",
@@ -160,7 +160,7 @@ fn galera(facts: &Facts) -> Vec<Finding> {
     )]
 }
 
-fn outside_of_galeras_majority(facts: &Facts) -> Vec<Finding> {
+fn galera_without_majority(facts: &Facts) -> Vec<Finding> {
     let Some(status) = facts.status.get("WSREP_CLUSTER_STATUS") else { return Vec::new() };
     if !facts.is_on("WSREP_ON") || status == "Primary" {
         return Vec::new();
@@ -179,16 +179,17 @@ fn outside_of_galeras_majority(facts: &Facts) -> Vec<Finding> {
 fn group_replication(facts: &Facts) -> Vec<Finding> {
     let members = match &facts.members {
         Ok(members) => members,
-        Err(error) => return vec![unknown(Topic::GroupReplication, "in a Group Replication group", error)],
+        Err(error) => return vec![undetermined(Topic::GroupReplication, "in a Group Replication group", error)],
     };
     let Some(own) = members.iter().find(|member| member.is_own) else { return Vec::new() };
     let count = members.len();
     let unreachable = members.iter().filter(|member| member.state == "UNREACHABLE").count();
-    let of = |severity, meaning, advice: &str| vec![finding(Topic::GroupReplication, severity, meaning, advice)];
+    let new_finding =
+        |severity, meaning, advice: &str| vec![finding(Topic::GroupReplication, severity, meaning, advice)];
     if ["OFFLINE", "ERROR"].contains(&own.state.as_str()) {
         let writable =
             if facts.is_on("SUPER_READ_ONLY") { "" } else { " It accepts writes that the group does not get." };
-        return of(
+        return new_finding(
             Severity::Danger,
             format!(
                 "This server has left its Group Replication group ({}). Its named locks are not those of the group.{writable}",
@@ -198,7 +199,7 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
         );
     }
     if unreachable * 2 >= count {
-        return of(
+        return new_finding(
             Severity::Danger,
             format!(
                 "This member of a Group Replication group has lost its majority ({unreachable} of {count} members are \
@@ -208,7 +209,7 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
         );
     }
     match (facts.is_on("GROUP_REPLICATION_SINGLE_PRIMARY_MODE"), own.role.as_str()) {
-        (false, _) => of(
+        (false, _) => new_finding(
             Severity::Danger,
             format!(
                 "This is a member of a Group Replication group in multi-primary mode (members: {count}). A named lock is known \
@@ -216,7 +217,7 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
             ),
             "Let all programs that acquire these locks use the same member, or hold each lock on a majority of the members: module `quorum`.",
         ),
-        (true, "PRIMARY") => of(
+        (true, "PRIMARY") => new_finding(
             Severity::Info,
             format!(
                 "This is the primary of a Group Replication group (members: {count}). The next primary does not know its named \
@@ -224,7 +225,7 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
             ),
             "After a failover, a section on the old primary may overlap with one on the new primary. Hold the lock on a majority of the members (module `quorum`), or fence what must not be done twice.",
         ),
-        (true, _) => of(
+        (true, _) => new_finding(
             Severity::Danger,
             format!(
                 "This is a secondary of a Group Replication group (members: {count}). Its named locks are not those of the \
@@ -236,15 +237,15 @@ fn group_replication(facts: &Facts) -> Vec<Finding> {
 }
 
 fn replica(facts: &Facts) -> Vec<Finding> {
-    match &facts.sources {
-        Err(error) => vec![unknown(Topic::Replica, "a replica", error)],
-        Ok(sources) if sources.is_empty() => Vec::new(),
-        Ok(sources) => vec![finding(
+    match &facts.replication_sources {
+        Err(error) => vec![undetermined(Topic::Replica, "a replica", error)],
+        Ok(replication_sources) if replication_sources.is_empty() => Vec::new(),
+        Ok(replication_sources) => vec![finding(
             Topic::Replica,
             Severity::Danger,
             format!(
                 "This server replicates from {}. Its named locks are not those of the primary.",
-                sources.join(", ")
+                replication_sources.join(", ")
             ),
             "Acquire locks on the primary, or on a majority of all servers (module `quorum`). Make sure that no proxy or driver sends their statements to replicas, although they are `SELECT`s.",
         )],
@@ -268,7 +269,7 @@ fn read_only(facts: &Facts) -> Vec<Finding> {
 fn autocommit(facts: &Facts) -> Vec<Finding> {
     let is_off =
         |variables: &Variables| variables.get("AUTOCOMMIT").is_some_and(|value| value == "OFF" || value == "0");
-    let (severity, whose) = match (is_off(&facts.variables), is_off(&facts.global_variables)) {
+    let (severity, affected) = match (is_off(&facts.variables), is_off(&facts.global_variables)) {
         (true, _) => (Severity::Danger, "this session"),
         (false, true) => (Severity::Warning, "new sessions"),
         (false, false) => return Vec::new(),
@@ -277,7 +278,7 @@ fn autocommit(facts: &Facts) -> Vec<Finding> {
         Topic::Autocommit,
         severity,
         format!(
-            "In {whose}, a statement outside a transaction commits nothing (`autocommit` is off). What a section writes in such a \
+            "In {affected}, a statement outside a transaction commits nothing (`autocommit` is off). What a section writes in such a \
              statement is rolled back, or committed after the lock is released."
         ),
         "Run `SET GLOBAL autocommit = ON`, and `SET autocommit = ON` in each open session. Or write in a transaction (`conn.transaction`).",
@@ -304,7 +305,7 @@ fn thread_pool(facts: &Facts) -> Vec<Finding> {
 }
 
 fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
-    let short = |variable: &str, when: &str| {
+    let warn_if_short = |variable: &str, when: &str| {
         let limit = facts.limit(variable, Duration::from_secs(1)).filter(|limit| *limit < LONG_SECTION)?;
         let variable = variable.to_lowercase();
         Some(finding(
@@ -316,8 +317,8 @@ fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
             ),
         ))
     };
-    let mut findings = Vec::from_iter(short("WAIT_TIMEOUT", ""));
-    findings.extend(short("IDLE_TRANSACTION_TIMEOUT", "inside a transaction "));
+    let mut findings = Vec::from_iter(warn_if_short("WAIT_TIMEOUT", ""));
+    findings.extend(warn_if_short("IDLE_TRANSACTION_TIMEOUT", "inside a transaction "));
     if let Some(limit) = facts.limit("WAIT_TIMEOUT", Duration::from_secs(1)) {
         let meaning = format!("A host that vanishes keeps its locks for {limit:?} (`wait_timeout`).");
         findings.push(finding(Topic::IdleTimeout, Severity::Info, meaning, ""));
@@ -326,29 +327,29 @@ fn idle_timeouts(facts: &Facts) -> Vec<Finding> {
 }
 
 fn statement_limits(facts: &Facts) -> Vec<Finding> {
-    let of = |severity, meaning: String, variable| {
+    let new_finding = |severity, meaning: String, variable| {
         let advice = format!("Keep the locks' timeouts below it, or `SET SESSION {variable} = 0`.");
         finding(Topic::StatementTimeLimit, severity, meaning, advice)
     };
-    let of_selects = facts.limit("MAX_EXECUTION_TIME", Duration::from_millis(1)).map(|limit| {
+    let select_limit = facts.limit("MAX_EXECUTION_TIME", Duration::from_millis(1)).map(|limit| {
         let meaning = format!(
             "A `SELECT` may run for {limit:?} (`max_execution_time`): a section that waits longer for its lock queues again, at the end."
         );
-        of(Severity::Info, meaning, "max_execution_time")
+        new_finding(Severity::Info, meaning, "max_execution_time")
     });
-    let of_all = facts.limit("MAX_STATEMENT_TIME", Duration::from_secs(1)).map(|limit| {
+    let statement_limit = facts.limit("MAX_STATEMENT_TIME", Duration::from_secs(1)).map(|limit| {
         let meaning = format!(
             "A statement may run for {limit:?} (`max_statement_time`): a section that waits longer for its lock gets `Interrupted`."
         );
-        of(Severity::Warning, meaning, "max_statement_time")
+        new_finding(Severity::Warning, meaning, "max_statement_time")
     });
-    of_selects.into_iter().chain(of_all).collect()
+    select_limit.into_iter().chain(statement_limit).collect()
 }
 
 fn proxy(facts: &Facts) -> Vec<Finding> {
-    let of = |severity, meaning, advice| vec![finding(Topic::Proxy, severity, meaning, advice)];
+    let new_finding = |severity, meaning, advice| vec![finding(Topic::Proxy, severity, meaning, advice)];
     if facts.servers.windows(2).any(|pair| pair[0] != pair[1]) {
-        return of(
+        return new_finding(
             Severity::Danger,
             "One connection uses several servers: a proxy in between splits reads from writes. The lock may be acquired on one \
              server while the closure writes on another.",
@@ -356,25 +357,25 @@ fn proxy(facts: &Facts) -> Vec<Finding> {
         );
     }
     if facts.connection_ids.windows(2).any(|pair| pair[0] != pair[1]) {
-        return of(
+        return new_finding(
             Severity::Danger,
             "One connection uses several sessions of the server: a proxy in between chooses a session for each statement. The \
              lock may be acquired in one session while the closure runs in another.",
             "Connect to the server itself, or make the proxy keep a session for each client (ProxySQL: `multiplex`).",
         );
     }
-    if facts.by_router {
-        return of(
+    if facts.via_router {
+        return new_finding(
             Severity::Warning,
             "The connection goes through MySQL Router. It may route the next connection to another server. It cuts the connection if a prepared \
              statement fails after its columns were sent, as `GET_LOCK` with a fraction of a second does.",
             "Use timeouts of whole seconds; see the guide \"servers and proxies\". A direct connection to the server is safest.",
         );
     }
-    let told = [Some(&facts.version), facts.variables.get("VERSION_COMMENT")].into_iter().flatten();
+    let version_texts = [Some(&facts.version), facts.variables.get("VERSION_COMMENT")].into_iter().flatten();
     let names = ["proxysql", "maxscale"];
-    match told.map(|text| text.to_lowercase()).any(|text| names.iter().any(|name| text.contains(name))) {
-        true => of(
+    match version_texts.map(|text| text.to_lowercase()).any(|text| names.iter().any(|name| text.contains(name))) {
+        true => new_finding(
             Severity::Warning,
             "The connection goes through a proxy. It must send all statements of a connection to one session of one server, from the acquire \
              of a lock to its release.",

@@ -23,15 +23,15 @@ pub(crate) struct Facts {
     /// Of a Galera node only.
     pub(crate) status: Variables,
     /// The servers that it replicates from.
-    pub(crate) sources: Result<Vec<String>, OperatorError>,
+    pub(crate) replication_sources: Result<Vec<String>, OperatorError>,
     /// The members of its Group Replication group; none if it is configured for no group.
-    pub(crate) members: Result<Vec<Member>, OperatorError>,
+    pub(crate) members: Result<Vec<GroupMember>, OperatorError>,
     /// The results of several queries for the id of this session.
     pub(crate) connection_ids: Vec<u64>,
     /// The servers that responded to `SHOW`, a plain `SELECT`, and a `SELECT` with a lock function.
     pub(crate) servers: Vec<String>,
     /// Whether MySQL Router told the server for which client it opened this session.
-    pub(crate) by_router: bool,
+    pub(crate) via_router: bool,
     /// The crate's tables in the current database that are not known to have the current format.
     pub(crate) outdated_tables: Vec<OutdatedTable>,
 }
@@ -47,7 +47,7 @@ pub(crate) struct OutdatedTable {
 
 /// A member of a group, as the queried server sees it.
 #[derive(QueryableByName)]
-pub(crate) struct Member {
+pub(crate) struct GroupMember {
     #[diesel(sql_type = Text)]
     pub(crate) role: String,
     #[diesel(sql_type = Text)]
@@ -66,14 +66,14 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         true => self::variables::<D, C>(conn, STATUS).await?,
         false => Variables::new(),
     };
-    let sources = sources::<D, C>(conn, version.is_mariadb()).await;
+    let replication_sources = replication_sources::<D, C>(conn, version.is_mariadb()).await;
     let members = match variables.get("GROUP_REPLICATION_GROUP_NAME") {
         Some(group) if !group.is_empty() => members::<D, C>(conn).await,
         _ => Ok(Vec::new()),
     };
     let connection_ids = connection_ids::<D, C>(conn).await?;
     let servers = servers::<D, C>(conn, &variables).await;
-    let by_router = by_router::<D, C>(conn).await;
+    let via_router = via_router::<D, C>(conn).await;
     let outdated_tables = outdated_tables::<D, C>(conn).await;
     let version = version.into_string();
     Ok(Facts {
@@ -81,11 +81,11 @@ pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> 
         variables,
         global_variables,
         status,
-        sources,
+        replication_sources,
         members,
         connection_ids,
         servers,
-        by_router,
+        via_router,
         outdated_tables,
     })
 }
@@ -115,13 +115,13 @@ async fn variables<D: Driver<C>, C>(conn: &mut C, query: &str) -> QueryResult<Va
 }
 
 #[derive(QueryableByName)]
-struct Source {
+struct ReplicationSource {
     #[diesel(sql_type = Nullable<Text>)]
     #[diesel(column_name = Master_Host)]
     host: Option<String>,
 }
 
-async fn sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<String>, OperatorError> {
+async fn replication_sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<String>, OperatorError> {
     // What `SHOW REPLICA STATUS` says; that one can't be prepared. A member of a group catches up over a channel, too.
     const ON_MYSQL: &str = "
         SELECT HOST AS Master_Host FROM performance_schema.replication_connection_configuration
@@ -131,11 +131,11 @@ async fn sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<Str
         true => ("SHOW ALL SLAVES STATUS", Privilege::ReplicaStatus),
         false => (ON_MYSQL, Privilege::PerformanceSchema),
     };
-    let sources = query_privileged::<D, C, Source>(conn, privilege, query).await?;
-    Ok(sources.into_iter().filter_map(|source| source.host).collect())
+    let replication_sources = query_privileged::<D, C, ReplicationSource>(conn, privilege, query).await?;
+    Ok(replication_sources.into_iter().filter_map(|source| source.host).collect())
 }
 
-async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Member>, OperatorError> {
+async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<GroupMember>, OperatorError> {
     // Of a server that has not joined since its start there is one row, without an id.
     const QUERY: &str = "
         SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS is_own
@@ -163,10 +163,10 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
 }
 
 /// Leaves out a query that fails, as it may on a product that only resembles MySQL.
-async fn servers<D: Driver<C>, C>(conn: &mut C, shown: &Variables) -> Vec<String> {
-    let shown: Option<Vec<_>> =
-        ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| shown.get(*name).cloned()).collect();
-    let mut servers = Vec::from_iter(shown.map(|parts| parts.join(":")));
+async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> Vec<String> {
+    let from_show: Option<Vec<_>> =
+        ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| from_show.get(*name).cloned()).collect();
+    let mut servers = Vec::from_iter(from_show.map(|parts| parts.join(":")));
     // A proxy routes by the text, so the lock function need not be called.
     for lock_function in ["0", "IF(FALSE, GET_LOCK('diesel-named-lock', 0), 0)"] {
         let query = format!(
@@ -184,7 +184,7 @@ struct Count {
 }
 
 /// `false` as well if the server does not record the attributes, or this account may not see its own.
-async fn by_router<D: Driver<C>, C>(conn: &mut C) -> bool {
+async fn via_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     const QUERY: &str = "
         SELECT COUNT(*) AS count FROM performance_schema.session_account_connect_attrs
         WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";

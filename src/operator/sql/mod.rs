@@ -74,12 +74,12 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
     let response =
         query_rows::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
     let Some(account) = response.ok().and_then(|mut rows| rows.pop()) else { return error.into() };
-    let (what, right) = privilege.in_words(&account.version);
-    OperatorError::Denied { what, grant: format!("GRANT {right} TO {}", account.quoted()), source: error }
+    let (what, privilege_sql) = privilege.action_and_grant(&account.version);
+    OperatorError::Denied { what, grant: format!("GRANT {privilege_sql} TO {}", account.quoted()), source: error }
 }
 
 impl Privilege {
-    fn in_words(self, version: &str) -> (&'static str, &'static str) {
+    fn action_and_grant(self, version: &str) -> (&'static str, &'static str) {
         match self {
             Self::PerformanceSchema => ("see the server's Performance Schema", "SELECT ON performance_schema.*"),
             Self::Process => ("see the sessions of others, which wait for named locks", "PROCESS ON *.*"),

@@ -36,9 +36,9 @@ pub(crate) struct LockRow {
 pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     let version = version::<D, C>(conn).await?;
     if version.is_mariadb() {
-        return on_mariadb::<D, C>(conn).await;
+        return lock_rows_on_mariadb::<D, C>(conn).await;
     }
-    instrumented::<D, C>(conn).await?;
+    check_instrumentation::<D, C>(conn).await?;
     // In MySQL 8.0, only the old process list has the text of a prepared statement. But that list fails on some texts.
     if version.into_string().starts_with("8.0") {
         let join = "LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.PROCESSLIST_ID";
@@ -72,8 +72,8 @@ fn mysql_query(info: &str, join: &str) -> String {
 
 /// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement.
 /// The plugin has the holders only. The process list then has the waiters, but not the locks that they wait for.
-async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
-    const PLACED: &str = "
+async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
+    const FROM_PERFORMANCE_SCHEMA: &str = "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms, p.ID AS connection_id,
                p.USER AS user, p.HOST AS host, p.DB AS db, LEFT(p.INFO, 1024) AS info, p.TIME AS time
         FROM performance_schema.metadata_locks l
@@ -90,15 +90,17 @@ async fn on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, Opera
         "SELECT COUNT(*) AS count FROM information_schema.INNODB_TRX",
     )
     .await?;
-    match instrumented::<D, C>(conn).await {
-        Ok(()) => return query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, PLACED).await,
+    match check_instrumentation::<D, C>(conn).await {
+        Ok(()) => {
+            return query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, FROM_PERFORMANCE_SCHEMA).await;
+        }
         Err(error @ OperatorError::Database(_)) => return Err(error),
         Err(_) => {}
     }
-    by_the_plugin::<D, C>(conn).await
+    lock_rows_from_plugin::<D, C>(conn).await
 }
 
-async fn by_the_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
+async fn lock_rows_from_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const UNKNOWN_TABLE: i32 = 1109;
 
     // Only some versions have the time. (The manual mentions it for none.)
@@ -139,7 +141,7 @@ struct Count {
 }
 
 #[derive(QueryableByName)]
-struct Switch {
+struct Setting {
     #[diesel(sql_type = Text)]
     name: String,
     #[diesel(sql_type = Bool)]
@@ -147,7 +149,7 @@ struct Switch {
 }
 
 /// Whether the Performance Schema lists named locks.
-async fn instrumented<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError> {
+async fn check_instrumentation<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError> {
     const QUERY: &str = "
         SELECT 'performance_schema' AS name, @@performance_schema = 1 AS is_on
         UNION ALL
@@ -155,11 +157,11 @@ async fn instrumented<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError
         UNION ALL
         SELECT NAME, ENABLED = 'YES' FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/metadata/sql/mdl'";
 
-    let switches = query_privileged::<D, C, Switch>(conn, Privilege::PerformanceSchema, QUERY).await?;
+    let settings = query_privileged::<D, C, Setting>(conn, Privilege::PerformanceSchema, QUERY).await?;
     // Without the Performance Schema, its tables are empty.
     let off = |name: &str| {
-        let switch = switches.iter().find(|switch| switch.name == name);
-        switch.map(|switch| !switch.is_on).ok_or(Error::NotFound)
+        let setting = settings.iter().find(|setting| setting.name == name);
+        setting.map(|setting| !setting.is_on).ok_or(Error::NotFound)
     };
     let (reason, remedy) = if off("performance_schema")? {
         ("its Performance Schema is off", "put `performance_schema = ON` into its configuration and start it again")
