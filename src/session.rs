@@ -1,8 +1,8 @@
-//! A session on the server: its id, its idle limit and its description.
+//! Types that describe a server session: [`ConnectionId`], [`IdleLimit`] and [`SessionInfo`].
 
 use std::{fmt, time::Duration};
 
-/// The number of a session on its server, as `CONNECTION_ID()` returns it and `KILL` accepts it.
+/// The id of a session on its server, as returned by `CONNECTION_ID()` and accepted by `KILL`.
 ///
 /// ```
 /// use diesel_named_lock::ConnectionId;
@@ -19,13 +19,15 @@ impl ConnectionId {
         Self(id)
     }
 
-    /// Reads a result of `CONNECTION_ID()` or `IS_USED_LOCK`. MariaDB sends an unsigned 32-bit number, which Diesel
-    /// before 2.3.13 takes for a signed one. So an id from 2³¹ on arrives with all its upper bits set.
+    /// Converts a result of `CONNECTION_ID()` or `IS_USED_LOCK` into an id.
+    ///
+    /// MariaDB sends an unsigned 32-bit number, which Diesel before 2.3.13 reads as signed. An id of 2³¹ or more
+    /// therefore arrives with its upper 32 bits set, and this function clears them.
     pub(crate) fn from_column(id: u64) -> Self {
         Self(if id >> 32 == u64::from(u32::MAX) { id & u64::from(u32::MAX) } else { id })
     }
 
-    /// Returns the number.
+    /// Returns the id as an integer.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
@@ -56,15 +58,17 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// A limit for the time that the server waits for a silent client before it kills the session and frees its locks.
+/// A limit on how long the server waits for a silent client before it kills the session and frees the session's locks.
 ///
-/// A host that loses its power or its network does not close its connections. For the server, such a connection is
-/// idle, and keeps its locks for `wait_timeout`: 8 hours by default. An idle limit shortens those timeouts of the
-/// session that are longer: `wait_timeout` between two statements, `net_read_timeout` and `net_write_timeout` in the
-/// middle of one (server manual, "Server System Variables").
+/// A host that loses power or its network does not close its connections. The server considers such a connection idle,
+/// and keeps its locks until `wait_timeout` expires, which takes 8 hours by default.
 ///
-/// [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) sets it for one section. As an r2d2 customizer, it applies
-/// to every connection of a pool:
+/// An idle limit lowers three timeouts of the session, where they are longer than the limit. `wait_timeout` applies
+/// between two statements, while `net_read_timeout` and `net_write_timeout` apply during a statement (server manual,
+/// "Server System Variables").
+///
+/// To set an idle limit for one section, use [`NamedLock::idle_limit`](crate::NamedLock::idle_limit). To set it for
+/// every connection of an r2d2 pool, pass an `IdleLimit` as the pool's connection customizer:
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -82,29 +86,31 @@ impl fmt::Display for ConnectionId {
 /// # }
 /// ```
 ///
-/// Costs four round trips for each new connection. The server also kills the pool's own idle connections after the
-/// limit. With an `idle_timeout` well below it, the pool replaces them first (it checks every 30 seconds). Otherwise
-/// its test at check-out finds them.
+/// The customizer costs four round trips for each new connection.
+///
+/// The server also kills connections that sit idle in the pool for longer than the limit. Set the pool's `idle_timeout`
+/// well below the limit, so that the pool replaces idle connections first (r2d2 checks for them every 30 seconds).
+/// Otherwise, the pool detects a killed connection when it tests the connection at checkout.
 ///
 /// # What it does to long closures
 ///
-/// **A closure that does not touch its connection for as long as the limit loses its lock.** The section then returns
-/// [`Lost`](crate::NamedLockError::Lost). Compute in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with
-/// an interval of a third of the limit or less.
+/// **A closure that leaves its connection unused for as long as the limit loses its lock.** The section then returns
+/// [`Lost`](crate::NamedLockError::Lost). Run long computations inside
+/// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while), with an interval of at most a third of the limit.
 ///
 /// # What it does not promise
 ///
-/// * The time counts from the end of the statement that the server runs. A host that vanishes during a statement of an
-///   hour keeps its locks for this hour plus the limit.
-/// * The server does not notice that a host has vanished while its session waits for a lock. The session is granted the
-///   lock, and keeps it for the limit.
-/// * A proxy that has its own connection to the server decides itself when to close that connection.
+/// * The idle time starts only when the server has finished the current statement. If a host vanishes during a
+///   statement that runs for an hour, the host keeps its locks for that hour plus the limit.
+/// * The server does not notice that a host has vanished while the host's session is waiting for a lock. The session is
+///   still granted the lock, and keeps the lock until the idle limit expires.
+/// * If a proxy keeps its own connection to the server, the proxy decides when to close that connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct IdleLimit {
     seconds: u64,
 }
 
-/// The error of a duration that can't be an [`IdleLimit`].
+/// The error returned when a duration is too short or too long for an [`IdleLimit`].
 ///
 /// ```
 /// # use std::time::Duration;
@@ -117,12 +123,12 @@ pub struct IdleLimit {
 pub struct InvalidIdleLimit(Duration);
 
 impl IdleLimit {
-    /// Creates a limit of 1 second to 365 days. Servers count whole seconds. A fraction is cut off, so that the session
-    /// does not live longer than the limit.
+    /// Creates a limit of 1 second to 365 days. Servers count in whole seconds, so `limit` is rounded down. Rounding up
+    /// would let the session outlive the limit.
     ///
     /// # Errors
     ///
-    /// Returns [`InvalidIdleLimit`] if `limit` is shorter or longer.
+    /// Returns [`InvalidIdleLimit`] if `limit` is shorter than 1 second or longer than 365 days.
     pub fn new(limit: Duration) -> Result<Self, InvalidIdleLimit> {
         const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
         let valid = Duration::from_secs(1) <= limit && limit <= LONGEST;
@@ -136,10 +142,12 @@ impl IdleLimit {
 
 /// A session that holds a lock or waits for it, as the server described it at one moment.
 ///
-/// The connection id is always there. The rest comes from the server's process list, which shows the sessions of other
-/// users only to accounts with the `PROCESS` privilege (MySQL manual, "Accessing the Process List"). Without that
-/// privilege, it is `None`. While other clients read that list, MariaDB occasionally omits a session's database and
-/// statement, so that it looks idle.
+/// The connection id is always present. The other fields come from the server's process list, which shows the sessions
+/// of other users only to accounts with the `PROCESS` privilege (MySQL manual, "Accessing the Process List"). If your
+/// account may not see the session, those fields are `None`.
+///
+/// While other clients are reading the process list, MariaDB occasionally omits a session's database and statement, so
+/// that a busy session looks idle.
 ///
 /// ```
 /// use diesel_named_lock::NamedLockError;
@@ -155,26 +163,27 @@ impl IdleLimit {
 pub struct SessionInfo {
     /// The connection id, which `KILL` accepts.
     pub connection_id: ConnectionId,
-    /// The user that it logged in as.
+    /// The user that the session logged in as.
     pub user: Option<String>,
-    /// The host (and port) that it connected from.
+    /// The host (and port) that the session connected from.
     pub host: Option<String>,
-    /// Its default database.
+    /// The session's default database.
     pub database: Option<String>,
-    /// The first 1,024 characters of the statement that it runs. `None` also if it is idle, between two statements.
+    /// The first 1,024 characters of the statement that the session is running. This field is also `None` if the
+    /// session is idle.
     pub statement: Option<String>,
-    /// For how long it has run this statement or been idle, in whole seconds.
+    /// How long the session has been running its current statement, or has been idle, in whole seconds.
     pub state_for: Option<Duration>,
 }
 
 impl SessionInfo {
-    /// A session of which nothing else is known.
+    /// Creates the description of a session for which only the connection id is known.
     pub(crate) fn new(connection_id: ConnectionId) -> Self {
         Self { connection_id, user: None, host: None, database: None, statement: None, state_for: None }
     }
 }
 
-/// How much of a statement an error message shows.
+/// The maximum number of characters of a statement that an error message shows.
 const SHOWN_CHARS: usize = 80;
 
 impl fmt::Display for SessionInfo {

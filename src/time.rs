@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long an acquire may wait. Zero tries once and does not wait.
+/// How long a caller may wait to acquire a lock. With a duration of zero, the caller tries once and does not wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Timeout {
     After(Duration),
@@ -24,7 +24,8 @@ impl Timeout {
     }
 }
 
-/// A timeout that has started. It covers everything that the caller waits for: a queue, a connection, every lock.
+/// A timeout that has started to run. One deadline covers all of a caller's waits: in a pool's queue, for a connection,
+/// and for every lock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     start: Instant,
@@ -51,7 +52,8 @@ impl Deadline {
         }
     }
 
-    /// `None` means never.
+    /// Returns the instant at which the timeout expires. Returns `None` if it never expires, or if `Instant` can't
+    /// represent the time.
     pub(crate) fn instant(self) -> Option<Instant> {
         match self.timeout {
             Timeout::After(timeout) => self.start.checked_add(timeout),
@@ -59,16 +61,19 @@ impl Deadline {
         }
     }
 
-    /// Whether the caller waits for a lock that is not free.
+    /// Returns whether the caller is willing to wait for a lock that is not free, which is the case unless the timeout
+    /// is zero.
     pub(crate) fn waits(self) -> bool {
         self.timeout != Timeout::After(Duration::ZERO)
     }
 
-    /// Whether the caller has waited in vain. One that does not wait always gets its one attempt.
+    /// Returns whether a non-zero timeout has run out. Unlike [`has_passed`](Self::has_passed), this method returns
+    /// `false` for a timeout of zero, because a caller that doesn't wait must still get its one attempt.
     pub(crate) fn has_expired(self) -> bool {
         self.waits() && self.has_passed()
     }
 
+    /// Returns whether no time remains. This is always true for a timeout of zero.
     pub(crate) fn has_passed(self) -> bool {
         self.remaining() == Timeout::After(Duration::ZERO)
     }
@@ -76,6 +81,7 @@ impl Deadline {
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
+/// Exponential backoff with jitter, for the pauses between attempts.
 pub(crate) struct Backoff {
     next: Duration,
     longest: Duration,
@@ -86,8 +92,8 @@ impl Backoff {
         Self { next: FIRST_PAUSE, longest: longest.max(FIRST_PAUSE) }
     }
 
-    /// Returns the next pause. Each is twice as long as the one before, and shortened by up to a half at random, so
-    /// that not all come at once when a server is back.
+    /// Returns the next pause. The base length doubles with each call, up to `longest`. Each pause is then randomly
+    /// shortened by up to half, so that clients don't all retry at the same moment when a server comes back.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = self.next;
         self.next = (2 * pause).min(self.longest);

@@ -1,17 +1,18 @@
-//! The errors of guards, which give the connection or the guard back.
+//! The errors of lock guards. Each error returns the connection or the guard to the caller.
 
 use std::{error::Error, fmt, time::Duration};
 
 use super::NamedLockError;
 
-/// The error of a lock that could not be acquired or released, with the connection.
+/// The error returned when a guard's lock could not be acquired or released. It contains the connection, so that the
+/// caller gets the connection back.
 ///
-/// If it is dropped, so is the connection. `?` turns it into a [`NamedLockError`] or a `Box<dyn Error>`. For any other
-/// error type, use `.map_err(NamedLockError::from)?`.
+/// Dropping this error drops the connection. `?` converts the error into a [`NamedLockError`] or a `Box<dyn Error>`.
+/// For any other error type, use `.map_err(NamedLockError::from)?`.
 pub struct GuardError<C> {
-    /// The connection. It is healthy, or marked broken so that a pool closes it.
+    /// The connection. It is either healthy, or marked as broken so that a pool closes it.
     pub conn: C,
-    /// What went wrong.
+    /// The reason why the lock could not be acquired or released.
     pub error: NamedLockError,
 }
 
@@ -39,22 +40,25 @@ impl<C> Error for GuardError<C> {
     }
 }
 
-/// The error of a guard that can't be kept alive, with the guard.
+/// The error returned when a guard can't be kept alive. It contains the guard, so that the caller gets the guard back.
 ///
-/// If it is dropped, so is the guard, which releases the lock. `?` turns it into a `Box<dyn Error>`. For an error type
-/// that must be `Send` and `Sync`, such as `anyhow::Error`, write `.map_err(|failed| anyhow!("{failed}"))?`: the
-/// guard's connection is not `Sync`.
+/// Dropping this error drops the guard, which releases the lock.
+///
+/// `?` converts the error into a `Box<dyn Error>`. The guard's connection is not `Sync`, so `?` doesn't work for an
+/// error type that must be `Send` and `Sync`, such as `anyhow::Error`. In that case, write
+/// `.map_err(|failed| anyhow!("{failed}"))?`.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepAliveError<G> {
     /// The interval is zero, or so long that the server would kill the session for being idle.
     #[error("invalid interval {interval:?}: must be greater than zero{}", upper_bound(*.longest))]
     #[non_exhaustive]
     InvalidInterval {
-        /// The guard, as it was.
+        /// The unchanged guard.
         guard: Box<G>,
         /// The interval that was refused.
         interval: Duration,
-        /// The session's `wait_timeout`, which the interval must be below. `None` if the server was not queried.
+        /// The session's `wait_timeout`. A valid interval is shorter than this limit. `None` if the server was not
+        /// queried.
         longest: Option<Duration>,
     },
     /// The query for the session's `wait_timeout` failed. The lock is probably lost.
@@ -68,6 +72,7 @@ pub enum KeepAliveError<G> {
     },
 }
 
+/// Formats the part of the `InvalidInterval` message that states the upper limit, if the limit is known.
 fn upper_bound(longest: Option<Duration>) -> String {
     longest.map_or_else(String::new, |longest| format!(" and less than {longest:?}, the session's `wait_timeout`"))
 }

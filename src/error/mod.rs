@@ -1,4 +1,7 @@
-//! The error of a section.
+//! [`NamedLockError`], the error type of sections, and its conversions to and from Diesel's error.
+//!
+//! `text` formats the variable parts of the error messages. `guard` has the errors that return a connection or a guard
+//! to the caller, and `permits` has the error for invalid arguments of permits and shared locks.
 
 pub(crate) mod guard;
 pub(crate) mod permits;
@@ -20,7 +23,7 @@ use crate::{
 
 type Diesel = diesel::result::Error;
 
-/// The error of a section: what happened to which lock, and what to do.
+/// The error returned by a section. Its message says what happened to which lock, and what to do about it.
 ///
 /// | the closure has… | variants |
 /// |---|---|
@@ -28,10 +31,11 @@ type Diesel = diesel::result::Error;
 /// | **run**, but another session may have held the lock during part of it | [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) |
 /// | **run**, and part of it was rolled back | [`TransactionLeftOpen`](Self::TransactionLeftOpen) |
 ///
-/// [`Database`](Self::Database) is an error of the closure itself: it lets `?` turn Diesel's errors into this type.
+/// The [`Database`](Self::Database) variant holds an error of the closure itself. It exists so that `?` can convert
+/// Diesel's errors into this type.
 ///
-/// The cause is told once: by the text of an error, or by its [`source`](Error::source). So a report of the whole chain
-/// (`{error:#}` of `anyhow`) repeats nothing.
+/// The cause of an error appears either in the error's message or as its [`source`](Error::source), but not in both. A
+/// report of the whole error chain, such as `{error:#}` with `anyhow`, therefore repeats nothing.
 ///
 /// ```
 /// use diesel_named_lock::NamedLockError;
@@ -56,14 +60,14 @@ pub enum NamedLockError {
     #[error(transparent)]
     InvalidIdleLimit(#[from] InvalidIdleLimit),
 
-    /// A number of permits, or a name for them, is not valid. Nothing was sent to the server.
+    /// The number of permits or their name is not valid. Nothing was sent to the server.
     #[error(transparent)]
     InvalidPermits(#[from] InvalidPermits),
 
-    /// The lock was not free in time. The closure has not run, and nothing is held.
+    /// The lock did not become free before the timeout. The closure has not run, and the section holds no lock.
     ///
-    /// The message shows the beginning of the statement that the holder runs, if this account may see it. Keep that in
-    /// mind if people who must not see the data can read your logs.
+    /// The error message includes the beginning of the statement that the lock's holder is running, if your account may
+    /// see that statement. The statement may contain sensitive data, so consider who can read your logs.
     #[error(
         "named lock `{name}` was not free within {waited:.3?}{}{}: try again later or wait longer",
         time_breakdown(*.waited, *.in_queue, *.in_checkout),
@@ -71,24 +75,27 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     Timeout {
-        /// The lock; of several, the one that was not free.
+        /// The name of the lock. If the section has several locks, this is the lock that was not free.
         name: LockName,
-        /// How long the section waited, for all of its locks.
+        /// The total time that the section waited for its locks.
         waited: Duration,
-        /// The part of `waited` that was spent behind other threads or tasks of this process. Zero without a
-        /// [`NamedLockPool`](crate::pool::NamedLockPool).
+        /// The part of `waited` that was spent in the queue behind other threads or tasks of this process. It is zero
+        /// unless the section uses a [`NamedLockPool`](crate::pool::NamedLockPool).
         in_queue: Duration,
-        /// The part of `waited` that was spent waiting for a connection of the pool. Zero without a
+        /// The part of `waited` that was spent waiting to check out a connection. It is zero unless the section uses a
         /// [`NamedLockPool`](crate::pool::NamedLockPool).
         in_checkout: Duration,
-        /// The session that held the lock right after the timeout, as far as the server shows it. `None` if the lock
-        /// was free again. If the time was up behind other threads of this process, the server was not queried: then
-        /// it is the connection id of the section that holds the lock, or `None` if that section waits, too.
+        /// The session that held the lock right after the timeout, with the details that the server shows. `None` if
+        /// the lock was free again by then.
+        ///
+        /// If the timeout expired while the section was queued behind other threads of this process, the server is not
+        /// queried. The field then contains only the connection id of the section that holds the lock. It is `None` if
+        /// the section at the front of the queue was still waiting for the lock itself.
         holder: Option<Box<SessionInfo>>,
     },
 
-    /// The pool of a [`NamedLockPool`](crate::pool::NamedLockPool) gave no connection in time, so the lock was not
-    /// requested. The closure has not run, and nothing is held.
+    /// A [`NamedLockPool`](crate::pool::NamedLockPool) could not check out a connection in time, so the lock was not
+    /// requested. The closure has not run, and the section holds no lock.
     #[error(
         "no connection for a section on named lock `{name}` within {waited:.3?}{}: {source}; if the server is up, \
          make the pool larger, or hold its connections for less time",
@@ -96,55 +103,61 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     NoConnection {
-        /// The lock; of several, the first.
+        /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
-        /// How long the section waited, in the queue and for a connection.
+        /// The total time that the section waited in the queue and for a connection.
         waited: Duration,
-        /// The part of `waited` that was spent behind other threads or tasks of this process.
+        /// The part of `waited` that was spent in the queue behind other threads or tasks of this process.
         in_queue: Duration,
         /// The pool's error.
-        // `r#`: not `Error::source`, since the text has it. So wherever an error's text ends in its cause.
+        // The `r#` prefix stops `thiserror` from returning this field from `Error::source`, which would repeat the
+        // cause that the message already includes. Other errors whose message includes the cause do the same.
         r#source: Box<dyn Error + Send + Sync>,
     },
 
-    /// The session's `pseudo_thread_id` is set. So `CONNECTION_ID()` is not the session's true number, and a section
-    /// can't tell its own lock from that of another session. The closure has not run, and what was acquired was
-    /// released again.
+    /// The session variable `pseudo_thread_id` is set, so `CONNECTION_ID()` does not return the session's real id.
+    /// Without the real id, a section can't tell whether its own session or another session holds the lock. The closure
+    /// has not run, and any lock that was acquired has been released again.
     #[error(
         "named lock `{name}` can't be used on connection {connection_id}: its `pseudo_thread_id` is {pseudo_thread_id}; \
          run `SET pseudo_thread_id = {connection_id}` first"
     )]
     #[non_exhaustive]
     PseudoThreadId {
-        /// The lock.
+        /// The name of the lock.
         name: LockName,
-        /// The session's true number.
+        /// The session's real connection id.
         connection_id: ConnectionId,
-        /// The value of the variable.
+        /// The value of the session variable `pseudo_thread_id`.
         pseudo_thread_id: ConnectionId,
     },
 
-    /// This session already holds the lock: by an outer section, or by a `GET_LOCK` by hand that was never released.
-    /// With a [`NamedLockPool`](crate::pool::NamedLockPool): this thread already holds the lock or waits for it.
+    /// This session already holds the lock, either in an outer section or because a manual `GET_LOCK` was never
+    /// released.
+    ///
+    /// A [`NamedLockPool`](crate::pool::NamedLockPool) returns this error if the calling thread already holds the lock
+    /// or is waiting for it.
     #[error("{}", already_held(.name, *.connection_id))]
     #[non_exhaustive]
     AlreadyHeld {
-        /// The lock.
+        /// The name of the lock.
         name: LockName,
-        /// The session that holds the lock: the caller's own. `None` if the thread's outer section has the lock or
-        /// waits for it.
+        /// The id of the caller's own session, which holds the lock. `None` if a pool found that an outer section of
+        /// the calling thread holds the lock or is waiting for it.
         connection_id: Option<ConnectionId>,
     },
 
-    /// A transaction is open: what it has read may be older than the lock. The transaction is untouched.
+    /// The section was refused because the connection is inside a transaction, whose view of the data may be older than
+    /// the lock. The transaction is left untouched.
     ///
-    /// A [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not already hold it.
+    /// Inside a transaction, a [`reentrant`](crate::NamedLock::reentrant) lock is refused only if the session does not
+    /// already hold it.
     ///
-    /// Taking the lock on a second connection silences this error, but still loses updates: the transaction's snapshot
-    /// is just as old, and it commits after the release.
+    /// Don't work around this error by acquiring the lock on a second connection. You would still lose updates, because
+    /// the transaction's snapshot is just as old, and the transaction commits after the lock is released.
     ///
-    /// A transaction that Diesel's `begin_test_transaction` opened does not count, so code with sections [can be
-    /// tested](crate::docs::testing).
+    /// A transaction opened by Diesel's `begin_test_transaction` does not cause this error, so you can [test code that
+    /// contains sections](crate::docs::testing).
     #[error(
         "section on named lock `{name}` refused inside a transaction (depth {depth}), whose view of the data may be older \
          than the lock: lock before the transaction begins, as `with_named_lock_transaction` does (a lock on a second \
@@ -153,68 +166,76 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     OpenTransaction {
-        /// The lock; of several, the first.
+        /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
         /// How many transactions and savepoints are open.
         depth: u32,
     },
 
-    /// The closure succeeded, but left a transaction open. It was rolled back before the lock was released.
+    /// The closure succeeded, but left a transaction open. The transaction was rolled back before the lock was
+    /// released.
     ///
-    /// Also returned if the closure succeeded although the `ROLLBACK` of its own transaction had failed, for example
-    /// because of a `KILL QUERY`. What was open was rolled back. Diesel begins no more transactions on such a
-    /// connection: drop it. A pool closes it at check-in.
+    /// This error is also returned if the closure returned `Ok` after a `ROLLBACK` of its own transaction had failed,
+    /// for example because of a `KILL QUERY`. The open transaction has been rolled back. Drop the connection in this
+    /// case, because Diesel begins no more transactions on it. A pool closes such a connection at check-in.
     #[error("{}", transaction_left_open(.name, *.depth))]
     #[non_exhaustive]
     TransactionLeftOpen {
-        /// The lock; of several, the first.
+        /// The name of the lock, or of the first lock if the section has several.
         name: LockName,
-        /// How many transactions and savepoints the closure had left open. `None` if Diesel no longer knew, because
-        /// its transaction manager was in error.
+        /// How many transactions and savepoints the closure left open. `None` if the number is unknown because
+        /// Diesel's transaction manager was in its error state.
         depth: Option<u32>,
     },
 
-    /// Sessions deadlocked on named locks, and the server chose this one to fail. If two begin to wait at the same
-    /// moment, it may choose both. With a [`NamedLockPool`](crate::pool::NamedLockPool): threads in the queue wait for
-    /// each other. The closure has not run, and this section holds nothing. Retry only after the outer section has
-    /// released its lock.
+    /// Sessions deadlocked on named locks, and the server chose this session as the victim. If two sessions begin to
+    /// wait at the same moment, the server may choose both. A [`NamedLockPool`](crate::pool::NamedLockPool) also
+    /// returns this error if threads in its queue are waiting for each other.
+    ///
+    /// The closure has not run, and this section holds no lock. Retry only after the enclosing section has released its
+    /// lock.
     #[error("waiting for named lock `{name}` would be a deadlock: acquire locks together, with `NamedLock::all_of`")]
     #[non_exhaustive]
     Deadlock {
-        /// The lock that was waited for.
+        /// The name of the lock that the section was waiting for.
         name: LockName,
         /// The server's error. `None` if the deadlock was found in the queue of this process.
         source: Option<Diesel>,
     },
 
-    /// The wait was interrupted: by `KILL QUERY`, or by a statement time limit of this session that is shorter than the
-    /// timeout (MariaDB's `max_statement_time`; MySQL's `max_execution_time` interrupts no wait). The closure has not
-    /// run, and nothing is held.
+    /// The wait for the lock was interrupted by `KILL QUERY`, or by a statement time limit of this session that is
+    /// shorter than the timeout. The closure has not run, and the section holds no lock.
+    ///
+    /// The time limit is usually MariaDB's `max_statement_time`. When MySQL's `max_execution_time` ends a wait, the
+    /// section normally resumes waiting instead of failing. It still fails with this error in rare cases, for example
+    /// if `max_error_count = 0` prevents the crate from reading error numbers, or if the wait has lasted 49 days.
     #[error(
         "waiting for named lock `{name}` was interrupted after {waited:.3?}, by `KILL QUERY` or a statement time \
          limit (MariaDB's `max_statement_time`): try again"
     )]
     #[non_exhaustive]
     Interrupted {
-        /// The lock that was waited for.
+        /// The name of the lock that the section was waiting for.
         name: LockName,
         /// How long the section had waited.
         waited: Duration,
-        /// The server's error. `None` if it returned NULL, as MariaDB does.
+        /// The server's error. `None` if the server returned NULL instead of an error, as MariaDB does.
         source: Option<Diesel>,
     },
 
-    /// The closure has run, but at its end the server did not confirm that this session still held the lock. Another
-    /// session may have held the lock while the closure ran. This session no longer holds it. If the session had to be
-    /// killed, it holds the lock until the server has cleaned up, which takes some milliseconds.
+    /// The closure has run, but afterwards the server did not confirm that this session still held the lock. Another
+    /// session may have held the lock while the closure ran.
     ///
-    /// Two exceptions:
+    /// This session no longer holds the lock. If the session had to be killed, the lock becomes free once the server
+    /// has cleaned up the session, which takes a few milliseconds.
     ///
-    /// * The closure replaced the connection by a dead one, whose id can't be queried. The session that it replaced
-    ///   holds the lock until that connection is dropped.
-    /// * With libmysqlclient, the closure called a stored procedure that returns rows by `execute`. No statement
-    ///   reaches the server after that, not even a `KILL`. The session holds the lock until its connection is dropped,
-    ///   which a pool does at once.
+    /// In two cases, the lock stays held for longer:
+    ///
+    /// * The closure replaced its connection with a dead connection, whose id can't be queried. The original session
+    ///   holds the lock until the original connection is dropped.
+    /// * The closure used `execute` to call a stored procedure that returns rows, and the client library is
+    ///   libmysqlclient. After such a call, no statement reaches the server, not even a `KILL`. The session holds the
+    ///   lock until its connection is dropped. A pool drops the connection immediately.
     #[error(
         "named lock `{name}` was lost by connection {connection_id}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again{}",
@@ -222,19 +243,21 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     Lost {
-        /// The lock; of several, the first one that was found lost. If the session is gone, all of them are.
+        /// The name of the lock. If the section has several locks, this is the first lock that was found to be lost.
+        /// If the session is gone, all of its locks are lost.
         name: LockName,
-        /// The session that held it.
+        /// The id of the session that held the lock.
         connection_id: ConnectionId,
-        /// The error of the release or of the roll-back. `None` if the server responded that the lock was not held,
-        /// for example because the closure released it by hand.
+        /// The error of the release or of the rollback. `None` if the server responded that the lock was not held, for
+        /// example because the closure released the lock manually.
         source: Option<Diesel>,
-        /// The idle limit of a job that was not kept alive, if its closure may have reached it. `None` outside jobs.
+        /// The job's [idle limit](crate::NamedLock::idle_limit), if the job was not kept alive and its closure may
+        /// have left the connection idle for that long. Always `None` for a section that is not a job.
         idle_limit: Option<Duration>,
     },
 
-    /// The closure replaced the connection that held the lock by another one. If the replaced session still held the
-    /// lock, it was killed.
+    /// The closure replaced the connection that held the lock with a different connection. If the original session
+    /// still held the lock, the crate tried to kill that session. The fields `ended` and `source` report the outcome.
     #[error(
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \
@@ -243,58 +266,65 @@ pub enum NamedLockError {
     )]
     #[non_exhaustive]
     ConnectionSwapped {
-        /// The lock; of several, the first one that was to be released.
+        /// The name of the lock. If the section has several locks, this is the first lock that it tried to release.
         name: LockName,
         /// The connection id of the session that held the lock.
         expected: ConnectionId,
-        /// The connection id of the session that came back.
+        /// The connection id of the replacement session, which the closure left in place of the original.
         found: ConnectionId,
-        /// Whether the session that held the lock was killed, and then seen not to hold it. If `false` without a
-        /// `source`, that session did not seem to hold the lock: it had lost the lock, an outer section has yet to
-        /// release it, or the connection that came back talks to another server.
+        /// Whether the original session was killed, and a later check confirmed that it no longer held the lock.
+        ///
+        /// If this field is `false` and `source` is `None`, the original session did not seem to hold the lock for
+        /// this section. The possible reasons are that the session had lost the lock, that an outer section
+        /// has yet to release the lock, or that the replacement connection leads to another server.
         ended: bool,
-        /// Why the session that held the lock could not be killed. It still holds the lock.
+        /// The error that prevented killing the original session. If there is such an error, that session still holds
+        /// the lock.
         source: Option<Diesel>,
     },
 
-    /// The connection can't be used: it was lost, or discarded after an earlier error or cancellation. The closure has
-    /// not run. Drop the connection (a pool closes it at check-in) and use another one. If the session was killed while
-    /// it waited, it may still be granted the lock for some milliseconds, until the server notices.
+    /// The connection can't be used, because it was lost, or was discarded after an earlier error or cancellation. The
+    /// closure has not run. Drop the connection and use another one. A pool closes a broken connection at check-in.
     ///
-    /// Also if `KILL QUERY` interrupted at the moment of the grant: then the session was killed, because it may have
-    /// held the lock.
+    /// If the session was killed while it was waiting, the server may still grant it the lock for a few milliseconds,
+    /// until the server notices the kill.
+    ///
+    /// This error is also returned if a `KILL QUERY` interrupted the wait at the moment when the lock was granted. The
+    /// crate then kills the session, because the session may hold the lock.
     #[error(
         "connection for a section on named lock `{name}` is broken: it was lost, or discarded after an earlier error or \
          cancellation; use another connection"
     )]
     #[non_exhaustive]
     Broken {
-        /// The lock.
+        /// The name of the lock.
         name: LockName,
         /// Diesel's error.
         source: Diesel,
     },
 
-    /// The server refused the request; see `source`. The closure has not run, and nothing is held.
+    /// The server refused the request for the lock, and `source` gives the reason. The closure has not run, and the
+    /// section holds no lock.
     #[error("named lock `{name}` was refused by the server: {source}")]
     #[non_exhaustive]
     Refused {
-        /// The lock.
+        /// The name of the lock.
         name: LockName,
         /// The server's error.
         r#source: Diesel,
     },
 
-    /// An error of the closure itself, not of the lock. In a section with a transaction, also an error of `BEGIN` or
-    /// `COMMIT`.
+    /// A database error that comes from the closure rather than from locking. If the section runs in a transaction, the
+    /// error may also come from `BEGIN` or `COMMIT`.
     ///
-    /// If the statement failed because the session died, the lock was lost, too.
+    /// If the closure's statement failed because the session died, the lock has been lost as well.
     #[error(transparent)]
     Database(Diesel),
 }
 
 impl NamedLockError {
-    /// Returns whether the lock was not free in time.
+    /// Returns whether this error is a [`Timeout`](Self::Timeout), which means that the lock did not become free in
+    /// time.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;
@@ -306,15 +336,15 @@ impl NamedLockError {
         matches!(self, Self::Timeout { .. })
     }
 
-    /// Returns whether the closure has run: what to check before a retry.
+    /// Returns whether the closure has run. Check this before you retry a section.
     ///
-    /// This describes **the section that made the error**. If a closure passes on the `Timeout` of a nested section,
-    /// this returns `false` although the outer closure has run. [`NamedLock::section`](crate::NamedLock::section) keeps
-    /// the two apart.
+    /// The result describes **the section that created the error**. If a closure propagates the `Timeout` of a nested
+    /// section, this method returns `false` although the outer closure has run. To tell the closure's error from the
+    /// lock's error, use [`NamedLock::section`](crate::NamedLock::section).
     ///
-    /// `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
-    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). Also for [`Database`](Self::Database), the error of the
-    /// closure itself, or of the `BEGIN` or `COMMIT` around it.
+    /// The result is `true` for [`Lost`](Self::Lost), [`ConnectionSwapped`](Self::ConnectionSwapped) and
+    /// [`TransactionLeftOpen`](Self::TransactionLeftOpen). It is also `true` for [`Database`](Self::Database), which
+    /// comes from the closure itself or from the `BEGIN` or `COMMIT` around the closure.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;
@@ -331,16 +361,17 @@ impl NamedLockError {
 
     /// Returns whether the closure has not run and the same call may succeed later.
     ///
-    /// This describes **the section that made the error**, which may be nested in a closure that has already written.
-    /// So also check that the outer closure has not started, as [the guide's
-    /// retry](crate::docs::timeouts_and_retries#retrying) does.
+    /// The result describes **the section that created the error**. That section may be nested in an outer closure that
+    /// has already written data. Before you retry, also check that the outer closure has not started, as [the example
+    /// in the guide](crate::docs::timeouts_and_retries#retrying) does.
     ///
-    /// `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection), [`Interrupted`](Self::Interrupted),
-    /// [`Broken`](Self::Broken) (on another connection), and [`Deadlock`](Self::Deadlock) (after the outer section has
-    /// released its lock).
+    /// The result is `true` for [`Timeout`](Self::Timeout), [`NoConnection`](Self::NoConnection),
+    /// [`Interrupted`](Self::Interrupted), [`Broken`](Self::Broken) and [`Deadlock`](Self::Deadlock). After `Broken`,
+    /// retry on another connection. After `Deadlock`, retry only when the enclosing section has released its lock.
     ///
-    /// `false` for [`Lost`](Self::Lost): the closure has run, and only its author knows whether it may run twice.
-    /// `false` for [`Database`](Self::Database): inspect Diesel's error itself.
+    /// The result is `false` for [`Lost`](Self::Lost), because the closure has run, and only you know whether it is
+    /// safe to run twice. It is also `false` for [`Database`](Self::Database), so inspect the Diesel error in that
+    /// variant yourself.
     ///
     /// ```
     /// use diesel_named_lock::NamedLockError;
@@ -360,14 +391,15 @@ impl NamedLockError {
     }
 }
 
-/// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.
+/// Lets the closure use `?` on Diesel's errors. If the Diesel error wraps a `NamedLockError`, the conversion returns
+/// that wrapped error.
 impl From<diesel::result::Error> for NamedLockError {
     fn from(error: diesel::result::Error) -> Self {
         recover(error, Self::Database)
     }
 }
 
-/// Takes an error of this crate out of Diesel's. If there is none, makes one `fallback`.
+/// Extracts an `E` that was wrapped in Diesel's `QueryBuilderError`. Any other error is converted by `fallback`.
 pub(crate) fn recover<E: Error + Send + Sync + 'static>(error: Diesel, fallback: impl FnOnce(Diesel) -> E) -> E {
     match error {
         Diesel::QueryBuilderError(inner) => match inner.downcast() {
@@ -378,9 +410,11 @@ pub(crate) fn recover<E: Error + Send + Sync + 'static>(error: Diesel, fallback:
     }
 }
 
-/// For code that returns Diesel's error. [`NamedLockError::Database`] becomes the error that it holds. Every other
-/// variant is put into a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), from which you can recover
-/// it. `?` into a [`NamedLockError`] recovers it, too.
+/// Lets a function that returns Diesel's error use `?` on a [`NamedLockError`].
+///
+/// [`NamedLockError::Database`] is converted into the Diesel error that it holds. Every other variant is wrapped in a
+/// [`QueryBuilderError`](diesel::result::Error::QueryBuilderError). To recover the wrapped error, downcast it as shown
+/// below, or convert Diesel's error back into a [`NamedLockError`] with `?`.
 ///
 /// ```
 /// use diesel::result::Error::QueryBuilderError;
@@ -402,7 +436,8 @@ impl From<NamedLockError> for diesel::result::Error {
     }
 }
 
-/// A [`LockName`] is already valid, so its conversion can't fail. This lets methods accept it like an unchecked name.
+/// Lets methods that accept an unchecked name, such as a `&str`, also accept a [`LockName`]. A `LockName` is already
+/// valid, so the error type of its conversion is `Infallible`.
 impl From<Infallible> for NamedLockError {
     fn from(never: Infallible) -> Self {
         match never {}

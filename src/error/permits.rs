@@ -1,9 +1,9 @@
-//! The error of permits that can't exist.
+//! The error for invalid arguments of permits and shared locks.
 
 use crate::name::LockName;
 
-/// The error of [`Permits`](crate::permits::Permits), or of a [`SharedLock`](crate::permits::SharedLock), that can't
-/// exist. Nothing was sent to the server.
+/// The error returned when [`Permits`](crate::permits::Permits) or a [`SharedLock`](crate::permits::SharedLock) is
+/// given an invalid number or name. Nothing was sent to the server.
 ///
 /// ```
 /// use diesel_named_lock::permits::Permits;
@@ -20,22 +20,22 @@ pub enum InvalidPermits {
     /// The number of permits is zero, or too large.
     #[error("invalid number of permits {0}: must be from 1 to 64")]
     Count(u32),
-    /// No permit is to be acquired at once, or more than there are.
+    /// The number of permits to acquire at once is zero, or larger than the total number of permits.
     #[error("invalid number of permits to acquire {wanted}: must be from 1 to {count}, the number of permits")]
     #[non_exhaustive]
     Wanted {
         /// The number that was refused.
         wanted: u32,
-        /// The number of permits.
+        /// The total number of permits.
         count: u32,
     },
-    /// The name is valid, but leaves no room for what is added to it.
+    /// The name is a valid lock name, but is too long for the suffix that this crate appends, such as `:permit#wait`.
     #[error("name `{name}` of permits or of a shared lock has {chars} characters, more than 52: shorten it")]
     #[non_exhaustive]
     NameTooLong {
         /// The name that was refused.
         name: LockName,
-        /// The number of its characters.
+        /// The number of characters in the name.
         chars: usize,
     },
 }

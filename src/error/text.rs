@@ -1,4 +1,4 @@
-//! The longer texts of [`NamedLockError`](crate::error::NamedLockError).
+//! Functions that format the variable parts of the messages of [`NamedLockError`](crate::error::NamedLockError).
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(crate) fn time_in_queue(in_queue: Duration) -> String {
 
 const IN_QUEUE: &str = "behind other threads of this process";
 
-/// Omits the parts that took less than a millisecond.
+/// Formats durations with their labels, as a list in parentheses. Omits durations of less than a millisecond.
 fn format_parts(parts: &[(Duration, &str)]) -> String {
     let long = parts.iter().filter(|(time, _)| *time >= Duration::from_millis(1));
     let long: Vec<_> = long.map(|(time, label)| format!("{time:.3?} {label}")).collect();
@@ -48,6 +48,7 @@ pub(crate) fn already_held(name: &LockName, connection_id: Option<ConnectionId>)
     }
 }
 
+/// Formats the advice that ends the `Lost` message if a job may have reached its idle limit.
 pub(crate) fn keep_alive_advice(idle_limit: Option<Duration>) -> String {
     idle_limit.map_or_else(String::new, |limit| {
         format!("; if the job may leave its connection unused for its idle limit of {limit:?}, use `run_kept_alive`")
@@ -99,7 +100,7 @@ mod tests {
         assert_eq!(time_in_queue(instant), "");
     }
 
-    /// As a report of the whole chain shows it.
+    /// Joins the messages along the `source` chain, as an error reporter such as `anyhow` does.
     #[test]
     fn the_cause_appears_once_in_the_error_chain() {
         let name = || LockName::new("shop:stock").unwrap();

@@ -5,20 +5,21 @@ use std::fmt;
 
 use super::{LockName, count_chars};
 
-/// The largest number of slots.
+/// The maximum number of slots in a family.
 pub(crate) const MAX_SLOTS: u32 = 64;
 
-/// The largest number of characters of the name of a family, such as `mail`.
+/// The maximum number of characters in the name that a user gives to permits or a shared lock, such as `mail`. The
+/// limit leaves room for the longest suffix, `:permit#wait`.
 pub(crate) const MAX_NAME_CHARS: usize = LockName::MAX_CHARS - PERMIT.len() - "#".len() - TURNSTILE.len();
 
 const PERMIT: &str = ":permit";
-/// As long as [`PERMIT`], so that the names of both may be as long.
+/// The suffix of shared locks. It has the same length as [`PERMIT`], so that [`MAX_NAME_CHARS`] applies to both kinds.
 const SHARED: &str = ":shared";
 
-/// The longest of what follows `#`.
+/// The text after `#` in the name of the turnstile. It is longer than any slot number.
 const TURNSTILE: &str = "wait";
 
-/// A kind of locks that are made of several of the server's locks.
+/// The kind of a lock family, which is a group of named locks that together implement permits or a shared lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum FamilyKind {
@@ -29,7 +30,8 @@ pub enum FamilyKind {
 }
 
 impl FamilyKind {
-    /// The name to which the [members](Member) add theirs. `name` must be short.
+    /// Returns the common prefix of the names of a family's [members](Member), such as `mail:permit`. `name` must not
+    /// be longer than [`MAX_NAME_CHARS`].
     pub(crate) fn family(self, name: &LockName) -> LockName {
         LockName::new(format!("{name}{}", self.suffix())).expect("a short name leaves room for its kind")
     }
@@ -51,15 +53,16 @@ impl fmt::Display for FamilyKind {
     }
 }
 
-/// One of the locks of a family. The turnstile comes first.
+/// One of the named locks that make up a family. The derived ordering puts the turnstile before the slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Member {
     Turnstile,
-    /// 1 is the first one.
+    /// A slot with its number. Numbers start at 1.
     Slot(u32),
 }
 
 impl Member {
+    /// Returns the member's lock name, such as `mail:permit#2` if `family` is `mail:permit`.
     pub(crate) fn name_in(self, family: &LockName) -> LockName {
         let name = match self {
             Self::Turnstile => format!("{family}#{TURNSTILE}"),
@@ -68,7 +71,7 @@ impl Member {
         LockName::new(name).expect("a family's name leaves room for its suffix")
     }
 
-    /// The number of a slot.
+    /// Returns the slot's number, or `None` for the turnstile.
     pub(crate) fn number(self) -> Option<u32> {
         match self {
             Self::Turnstile => None,
@@ -77,13 +80,13 @@ impl Member {
     }
 }
 
-/// Reads what [`Member::name_in`] has written, also in the lower case of MySQL's lists. `None` if the lock is of no
-/// family.
+/// Parses a lock name that [`Member::name_in`] created into the user's name, the family's kind and the member. Also
+/// accepts the lower-case spelling in which MySQL lists locks. Returns `None` if the lock doesn't belong to a family.
 pub(crate) fn parse_lock_name(lock: &str) -> Option<(LockName, FamilyKind, Member)> {
     let (family, member) = lock.rsplit_once('#')?;
     let member = match member {
         TURNSTILE => Member::Turnstile,
-        // Not `+1` or `01`, which nothing here has written.
+        // Compare strings, because `parse` would also accept `+1` and `01`, which this crate never writes.
         number => Member::Slot((1..=MAX_SLOTS).find(|slot| slot.to_string() == number)?),
     };
     let mut kinds = [FamilyKind::Permits, FamilyKind::Shared].into_iter();
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     fn any_name() -> impl Strategy<Value = LockName> {
-        // With the signs of the grammar, also at its end.
+        // Include the separators `:` and `#`, and names that themselves end in a family's suffix.
         let text = prop_oneof!["[a-zA-Z0-9:#äß ]{1,52}", "[a:#]{1,20}(:permit|:shared)(#1|#wait)?"];
         text.prop_map(|text| LockName::new(text).unwrap())
     }
@@ -117,7 +120,7 @@ mod tests {
         fn parsing_a_members_name_returns_its_parts(name in any_name(), kind in any_kind(), member in any_member()) {
             let lock = member.name_in(&kind.family(&name));
             prop_assert_eq!(parse_lock_name(lock.as_str()), Some((name.clone(), kind, member)));
-            // MySQL.
+            // MySQL lists lock names in lower case.
             let lower = LockName::new(name.as_str().to_lowercase()).unwrap();
             prop_assert_eq!(parse_lock_name(&lock.as_str().to_lowercase()), Some((lower, kind, member)));
         }

@@ -1,13 +1,18 @@
-//! One spelling for all names that MySQL takes for one lock.
+//! Case folding, which maps all names that MySQL treats as one lock to the same string.
 //!
-//! MySQL folds letter case character by character, by a table of its own. Rust's `char::to_lowercase` covers that
-//! table, but follows the newest Unicode, and so the compiler: if a later version adds the lower case of a letter, the
-//! key under which a fence keeps its tokens would change, and the tokens would start at 1 again. Two programs would
-//! also acquire locks in different orders. So the table is kept here, as of Unicode 17, and never changes. A letter
-//! that is added later folds to itself, as it does on a server with an older table.
+//! MySQL converts a name to lower case character by character, using its own table. Rust's `char::to_lowercase` covers
+//! that table, but its results depend on the compiler's Unicode version. If a later version added a lower-case form of
+//! a letter, the folded form of some names would change. Fencing tokens are stored under the folded name, so their
+//! count would restart at 1. Programs built with different compilers would also acquire locks in different orders.
+//!
+//! This module therefore has its own copy of the Unicode 17 table, which must never change. A letter that Unicode adds
+//! later folds to itself, as it does on a server with an older table.
 
-/// From, to, step, and what is added: `char::to_lowercase` of Unicode 17 for all characters that a name may have, its
-/// first character only (`İ` becomes two, of which MySQL keeps the first).
+/// The lower-case mapping of Unicode 17 for all characters that a name may contain. An entry `(from, to, step, add)`
+/// means that every `step`th code point in `from..=to` is converted to lower case by adding `add`.
+///
+/// Where `char::to_lowercase` returns several characters, the table keeps only the first. MySQL does the same with `İ`,
+/// whose lower-case form has two characters.
 #[rustfmt::skip]
 const LOWER: [(u16, u16, u16, i32); 174] = [
     (0x0041, 0x005A, 1, 32), (0x00C0, 0x00D6, 1, 32), (0x00D8, 0x00DE, 1, 32), (0x0100, 0x012E, 2, 1),
@@ -56,7 +61,7 @@ const LOWER: [(u16, u16, u16, i32); 174] = [
     (0xA7CC, 0xA7DA, 2, 1), (0xA7DC, 0xA7DC, 1, -42_561), (0xA7F5, 0xA7F5, 1, 1), (0xFF21, 0xFF3A, 1, 32),
 ];
 
-/// Returns the same text for all names that are one lock on MySQL.
+/// Converts `name` to lower case, so that all names that MySQL treats as one lock give the same string.
 pub(crate) fn folded(name: &str) -> String {
     name.chars().map(fold).collect()
 }
@@ -82,7 +87,7 @@ mod tests {
         (0..=0xFFFF).filter_map(char::from_u32)
     }
 
-    /// If this fails, the table was changed, and the fencing tokens of some names would start at 1 again.
+    /// If this test fails, the table was changed, and the fencing tokens of some names would restart at 1.
     #[test]
     fn the_folding_table_never_changes() {
         let mut digest = Sha256::new();
@@ -93,7 +98,8 @@ mod tests {
         assert_eq!(digest, "3de58e6666759bd6afe59c627b36c42d5affed29a90a00b93c98c956d6cc0dbe");
     }
 
-    /// Unicode promises that a pair of letters stays one ("Character Encoding Stability Policies").
+    /// A compiler with another Unicode version may know more or fewer case pairs than the table, but can't contradict
+    /// it. Unicode guarantees that a case pair remains a pair ("Character Encoding Stability Policies").
     #[test]
     fn the_table_matches_std_except_for_other_unicode_versions() {
         let same_unicode = char::UNICODE_VERSION == (17, 0, 0);

@@ -1,4 +1,15 @@
-//! The name of a lock.
+//! Lock names: their validation, and the order in which a section acquires several locks.
+//!
+//! [`LockName`] is a validated name, whose string is stored in a `text::Text`. `names` holds the list of names that one
+//! section acquires. MySQL ignores letter case in lock names and MariaDB doesn't, so `folding` maps all spellings that
+//! MySQL treats as one lock to the same string.
+//!
+//! Permits and shared locks are each built from several named locks. `family` defines the names of those locks, and
+//! `slots` lists the locks for one section. Both modules use these terms:
+//!
+//! * A *family* is the group of named locks behind one `Permits` or `SharedLock`. Each of these locks is a *member*.
+//! * A *slot* is a numbered member, such as `mail:permit#2`. It represents one permit, or one reader of a shared lock.
+//! * The *turnstile* is the member on which sessions queue for the slots, such as `mail:permit#wait`.
 
 pub(crate) mod family;
 mod folding;
@@ -19,13 +30,14 @@ use sha2::{Digest, Sha256};
 pub(crate) use self::folding::folded;
 use self::text::{Text, excerpt};
 
-/// The name of a lock, checked once and cheap to clone.
+/// A validated lock name that is cheap to clone.
 ///
-/// A name has 1 to 64 characters, none of them NUL or above U+FFFF (such as emoji). These are the names that both MySQL
-/// and MariaDB accept, and treat as different locks. MySQL refuses the others, and MariaDB cuts a name at a NUL.
+/// A name has 1 to 64 characters, and must not contain NUL or a character above U+FFFF (such as an emoji). These rules
+/// admit the names that work on both MySQL and MariaDB. MySQL refuses other names, and MariaDB truncates a name at a
+/// NUL, so that different names could refer to the same lock.
 ///
-/// The name reaches the server exactly as given. So a program in another language that calls `GET_LOCK` with the same
-/// string uses the same lock.
+/// The name is sent to the server exactly as given. A program in another language that calls `GET_LOCK` with the same
+/// string therefore uses the same lock.
 ///
 /// ```
 /// use diesel_named_lock::LockName;
@@ -38,14 +50,14 @@ use self::text::{Text, excerpt};
 ///
 /// # What a name does not promise
 ///
-/// * **Letter case.** `Report` and `report` are one lock on MySQL and two on MariaDB. Use lower case, or
-///   [`LockName::hashed`].
-/// * **A scope.** Named locks are server-wide. Two applications, or two databases on one server, that use the same name
-///   share the lock. [`LockName::scoped`] prefixes a scope.
+/// * **Letter case.** MySQL treats `Report` and `report` as one lock, but MariaDB treats them as two. Use lower-case
+///   names, or [`LockName::hashed`].
+/// * **A scope.** Named locks are server-wide. If two applications use the same name on one server, they share the
+///   lock, even if they use different databases. Use [`LockName::scoped`] to add a prefix to your names.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Text);
 
-/// The error of a string, or a set of names, that can't name a lock. No I/O took place.
+/// The error returned when a lock name, or a list of lock names, is not valid. No I/O took place.
 ///
 /// ```
 /// use diesel_named_lock::{InvalidName, LockName};
@@ -64,7 +76,7 @@ pub enum InvalidName {
     TooLong {
         /// The name as given.
         name: String,
-        /// The number of its characters.
+        /// The number of characters in the name.
         chars: usize,
     },
     /// The name has a character that the server does not accept in a name.
@@ -86,7 +98,7 @@ pub enum InvalidName {
         /// The scope as given.
         scope: String,
     },
-    /// [`NamedLock::all_of`](crate::NamedLock::all_of) got no name.
+    /// [`NamedLock::all_of`](crate::NamedLock::all_of) was called with an empty list of names.
     #[error("list of lock names is empty: a section over several locks needs at least one name")]
     NoNames,
     /// Two names for [`NamedLock::all_of`](crate::NamedLock::all_of) differ only in letter case.
@@ -98,7 +110,8 @@ impl LockName {
     /// The maximum number of characters of a name.
     pub const MAX_CHARS: usize = 64;
 
-    /// Checks `name`, without I/O. [`FromStr`] and [`TryFrom`] do the same.
+    /// Validates `name` and creates a `LockName`, without any I/O. The [`FromStr`] and [`TryFrom`] implementations do
+    /// the same.
     ///
     /// ```
     /// use diesel_named_lock::{InvalidName, LockName};
@@ -134,8 +147,8 @@ impl LockName {
     ///
     /// # Panics
     ///
-    /// Panics if [`new`](Self::new) would return an error. In a `static` or a `const`, that is an error of the
-    /// compiler.
+    /// Panics if [`new`](Self::new) would return an error. In a `static` or a `const`, the panic becomes a compile
+    /// error.
     #[must_use]
     pub const fn from_static(name: &'static str) -> Self {
         let bytes = name.as_bytes();
@@ -152,10 +165,13 @@ impl LockName {
 
     /// Creates a name from any text of any length.
     ///
-    /// The name is a readable prefix of the text, `#`, and half of its SHA-256 (128 bits) in hexadecimal. The same text
-    /// gives the same name in every version of this crate. Different texts, even if they differ only in letter case,
-    /// give different names on MySQL and on MariaDB, as far as 128 bits go. So [normalize user
-    /// input](crate::docs::choosing_a_name#names-from-user-input) as your column compares it.
+    /// The name consists of a readable prefix of the text, a `#`, and the first 128 bits of the text's SHA-256 hash in
+    /// hexadecimal. The same text gives the same name in every version of this crate.
+    ///
+    /// Unless their hashes collide, different texts name different locks on both MySQL and MariaDB, even if the texts
+    /// differ only in letter case. If a text comes from a user, [normalize
+    /// it](crate::docs::choosing_a_name#names-from-user-input) first, so that values that your database column treats
+    /// as equal get the same lock.
     ///
     /// ```
     /// use diesel_named_lock::LockName;
@@ -180,7 +196,7 @@ impl LockName {
         Self(name.into())
     }
 
-    /// A name that no other session uses.
+    /// Creates a name that no other session uses, by hashing `purpose` with the process id, a counter and the time.
     pub(crate) fn unused(purpose: &str) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -188,11 +204,12 @@ impl LockName {
         Self::hashed(&format!("diesel-named-lock {purpose} {} {count} {now}", process::id()))
     }
 
-    /// Creates the name `scope:name`. The scope is, for example, the application or the database, since named locks are
-    /// server-wide.
+    /// Creates the name `scope:name`. Named locks are server-wide, so use a scope, such as the name of your application
+    /// or database, to keep your locks separate from those of others.
     ///
-    /// Different pairs give different names. Pairs that differ only in letter case are one lock on MySQL. To scope a
-    /// long name, hash both: `LockName::hashed(&format!("shop:{title}"))`.
+    /// Different pairs of scope and name give different lock names. However, MySQL treats names that differ only in
+    /// letter case as one lock. If the result would be too long, hash the scope and the name together:
+    /// `LockName::hashed(&format!("shop:{title}"))`.
     ///
     /// ```
     /// use diesel_named_lock::LockName;
@@ -215,19 +232,19 @@ impl LockName {
         Self::new(format!("{scope}:{name}"))
     }
 
-    /// Returns the name as the server gets it.
+    /// Returns the name as it is sent to the server.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Returns the number of characters, at compile time, too.
+/// Counts the characters in `text`. Unlike `chars().count()`, this function also works at compile time.
 pub(crate) const fn count_chars(text: &str) -> usize {
     let bytes = text.as_bytes();
     let (mut at, mut chars) = (0, 0);
     while at < bytes.len() {
-        // All but the continuation bytes of UTF-8.
+        // Every byte starts a character, except for UTF-8 continuation bytes.
         chars += (bytes[at] & 0xC0 != 0x80) as usize;
         at += 1;
     }
@@ -247,9 +264,11 @@ fn check(name: &str) -> Result<(), InvalidName> {
     }
 }
 
-/// Puts names in the order in which every section acquires them, so that no two sections deadlock.
+/// Sorts names into the order in which every section acquires them, so that two sections can't deadlock. Also removes
+/// duplicates.
 ///
-/// Letter case comes second: if two names are one lock on MySQL, both sections acquire it at the same place.
+/// The primary sort key ignores letter case. MySQL treats `Stock` and `stock` as one lock, so that lock must have the
+/// same position in the order however a section spells it.
 pub(crate) fn in_locking_order(mut names: Vec<LockName>) -> Result<Vec<LockName>, InvalidName> {
     names.sort_by_cached_key(|name| (folded(name.as_str()), name.clone()));
     names.dedup();
@@ -300,7 +319,7 @@ impl FromStr for LockName {
     }
 }
 
-/// The types that a parameter for a name accepts.
+/// Implements `TryFrom` for the string types that callers can pass as a lock name.
 macro_rules! try_from {
     ($($text:ty),*) => {$(
         impl TryFrom<$text> for LockName {

@@ -4,8 +4,8 @@ use std::{fmt, slice, sync::Arc};
 
 use super::{InvalidName, LockName, in_locking_order};
 
-/// At least one name, each once, in the order in which they are acquired. Cheap to clone. A single name, the usual
-/// case, allocates nothing.
+/// A non-empty list of distinct lock names, in the order in which a section acquires them. The list is cheap to clone,
+/// and needs no allocation in the usual case of a single name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Names {
     One(LockName),
@@ -29,14 +29,14 @@ impl Names {
     }
 }
 
-/// There must be a name.
+/// Keeps the given order. The vector must not be empty.
 impl From<Vec<LockName>> for Names {
     fn from(mut names: Vec<LockName>) -> Self {
         if names.len() == 1 { Self::One(names.swap_remove(0)) } else { Self::Several(names.into()) }
     }
 }
 
-/// The first ten.
+/// Formats the first ten names, followed by the number of remaining names.
 impl fmt::Display for Names {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN: usize = 10;

@@ -1,4 +1,5 @@
-//! The locks that permits and shared locks are made of: a turnstile, and the slots behind it.
+//! The named locks that make up permits or a shared lock: the numbered slots, and the turnstile on which sessions queue
+//! for a slot.
 
 use std::{iter, sync::Arc};
 
@@ -8,28 +9,31 @@ use super::{
     names::Names,
 };
 
-/// The locks of a family, and how many of its slots a section acquires.
+/// The names of the named locks that make up permits or a shared lock, and the number of slots that a section acquires.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Slots {
     pub(crate) kind: FamilyKind,
+    /// The common prefix of the lock names, such as `mail:permit`.
     pub(crate) family: LockName,
-    /// The turnstile, then the slots.
+    /// The name of the turnstile, followed by the names of the slots.
     names: Arc<[LockName]>,
     pub(crate) wanted: Wanted,
-    /// The slot after the last one, which only a program with a larger number of slots acquires.
+    /// The name of the slot after the last slot. If a session holds this lock, another program was configured with a
+    /// larger number of slots.
     pub(crate) beyond: LockName,
 }
 
+/// The locks of a family that a section needs to hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Wanted {
-    /// This many slots, any of them. The turnstile is released.
+    /// The section needs this many slots, and any of the slots will do. It releases the turnstile once it has them.
     Some(usize),
-    /// The turnstile and every slot.
+    /// The section needs the turnstile and every slot.
     All,
 }
 
 impl Slots {
-    /// `name` must leave room for what is added to it.
+    /// Builds the lock names for a family with `count` slots. `name` must be short enough for the suffixes to fit.
     pub(crate) fn new(kind: FamilyKind, name: &LockName, count: u32, wanted: Wanted) -> Self {
         let family = kind.family(name);
         let members = iter::once(Member::Turnstile).chain((1..=count).map(Member::Slot));
@@ -42,20 +46,22 @@ impl Slots {
         &self.names[0]
     }
 
-    /// Slot 1 comes first.
+    /// Returns the names of the slots in ascending order, starting with slot 1.
     pub(crate) fn slots(&self) -> &[LockName] {
         &self.names[1..]
     }
 
-    /// The turnstile, then the slots.
+    /// Returns the name of the turnstile, followed by the names of the slots.
     pub(crate) fn all(&self) -> &[LockName] {
         &self.names
     }
 
-    /// Returns the turnstile and the slots as the names of one section, in the order in which it acquires them.
+    /// Returns the names of the turnstile and all slots, in the order in which an exclusive section acquires them.
     ///
-    /// A writer takes the last slot first. Readers seldom hold it, so they can tell a writer that waits from a reader
-    /// that passes the turnstile. Behind the turnstile, the order can't cause a deadlock.
+    /// The writer (exclusive holder) of a shared lock acquires the last slot first. Readers seldom hold that slot. So
+    /// if one session holds both the turnstile and the last slot, other readers can tell that it is a waiting writer
+    /// rather than a reader that is passing through the turnstile. The changed order can't cause a deadlock, because
+    /// the writer already holds the turnstile.
     pub(crate) fn all_names(&self) -> Names {
         let mut names = self.names.to_vec();
         if self.kind == FamilyKind::Shared {

@@ -1,4 +1,4 @@
-//! The text of a name: in the program, or on the heap.
+//! The storage for a lock name's string.
 
 use std::{
     cmp::Ordering,
@@ -7,6 +7,8 @@ use std::{
     sync::Arc,
 };
 
+/// A string that is either static or reference-counted, and therefore cheap to clone. Comparison and hashing use only
+/// the contents, not the variant.
 #[derive(Clone)]
 pub(super) enum Text {
     Static(&'static str),
@@ -56,7 +58,7 @@ impl Hash for Text {
     }
 }
 
-/// Returns the start of an input that may have any length.
+/// Truncates `input` to 100 characters for an error message, and appends `…` if anything was cut off.
 pub(crate) fn excerpt(input: &str) -> String {
     input.char_indices().nth(100).map_or_else(|| input.to_owned(), |(end, _)| format!("{}…", &input[..end]))
 }

@@ -1,4 +1,4 @@
-//! The operator's functions on blocking connections.
+//! The `operator` functions for blocking connections.
 
 use diesel::result::QueryResult;
 
@@ -14,25 +14,28 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// Kills the session that holds the named lock, and returns its description. Returns `None` if no session was killed:
-/// none held the lock, or its holder released it first.
+/// Kills the session that holds the named lock, and returns a description of that session. Returns `None` if no session
+/// was killed, because the lock was free or its holder released it first.
 ///
-/// **For an operator, and dangerous.** The holder's program is not notified. Its open transaction is rolled back, and
-/// its other named locks are freed, too. The next waiter gets the lock at once, while the closure of the broken section
-/// may still run. That closure learns only from its next statement, or at its end by
-/// [`NamedLockError::Lost`](crate::NamedLockError::Lost), that it is no longer alone. Stop the program first, if you
-/// can.
+/// **This function is dangerous, and is meant for operators.** If you can, stop the holder's program first.
 ///
-/// The session is looked up, checked to still hold the lock, and killed, until it no longer holds the lock. When this
-/// function returns `Ok`, that session does not hold the lock. Another session may.
+/// The holder's program is not notified. The server rolls back the session's open transaction and frees all of its
+/// named locks. The next waiter gets the lock immediately, while the killed holder's closure may still be running. That
+/// program notices the loss only when its next statement fails, or when its section ends with
+/// [`NamedLockError::Lost`](crate::NamedLockError::Lost).
+///
+/// This function looks up the holder, and then repeatedly checks that the session still holds the lock and sends
+/// `KILL`. When the function returns `Ok`, that session no longer holds the lock. Another session may have acquired the
+/// lock by then.
 ///
 /// # What it does not promise
 ///
-/// Permits and shared locks have other names than the one that they were made with: see
-/// [`named_locks`](super::named_locks).
+/// You can't break permits or a shared lock by the name that you created them with, because their locks on the server
+/// have different names. Use [`named_locks`](super::named_locks) to find those names.
 ///
-/// Between the last check and the `KILL`, the session may have released the lock by itself. It is killed nevertheless,
-/// whatever it does at that moment. It is never another session: a server does not reuse a connection id while it runs.
+/// The session may release the lock between the last check and the `KILL`. It is then killed anyway, whatever it is
+/// doing at that moment. The `KILL` can't hit a different session, because a running server does not reuse connection
+/// ids.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -49,19 +52,21 @@ use crate::{
 ///
 /// # Errors
 ///
-/// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. Nothing was done.
-/// * Returns [`OperatorError::Denied`], after a second, if this account may not kill the session. To kill sessions of
-///   another account, it needs `CONNECTION_ADMIN` (MySQL; also `SYSTEM_USER`, if the holder's account has it),
-///   `CONNECTION ADMIN` (MariaDB), or `SUPER` (old versions). To kill sessions of its own account, it needs no
-///   privilege. Nothing was killed.
-/// * Returns [`OperatorError::Database`] if the session was killed, but still holds the lock ten seconds later. It may
-///   be rolling back. Try again.
+/// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. No session was killed.
+/// * Returns [`OperatorError::Denied`] after one second if your account may not kill the session. No session was
+///   killed. An account needs no privilege to kill its own sessions. To kill another account's session, it needs
+///   `CONNECTION_ADMIN` on MySQL, `CONNECTION ADMIN` on MariaDB, or `SUPER` on old versions. On MySQL, it also needs
+///   `SYSTEM_USER` if the holder's account has that privilege.
+/// * Returns [`OperatorError::Database`] if the session was killed, but still holds the lock ten seconds later. The
+///   session may be rolling back a transaction, so try again.
 pub fn break_lock<C: AnyConnection>(conn: &mut C, name: &LockName) -> Result<Option<SessionInfo>, OperatorError> {
     ready(protocol::break_lock::<Blocking, C>(conn, name))
 }
 
-/// Kills this session if it holds the named lock, and returns whether it did. Like [`break_lock`], for a holder that
-/// was looked up before: no other session is killed, even if the lock has passed on.
+/// Kills the session `connection_id` if it holds the named lock, and returns whether the session was killed.
+///
+/// Use this function instead of [`break_lock`] if you have already looked up the holder. It kills no other session,
+/// even if another session has acquired the lock in the meantime.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -89,16 +94,18 @@ pub fn kill_holder<C: AnyConnection>(
 }
 
 impl NamedLock {
-    /// Returns the sessions that hold this lock at this moment, each once. It is empty if the lock is free.
+    /// Returns the sessions that currently hold this lock, without duplicates. The list is empty if the lock is free.
     ///
-    /// Of several locks ([`all_of`](Self::all_of)), these are the holders of each. Of
-    /// [`Permits`](crate::permits::Permits) or a [`SharedLock`](crate::permits::SharedLock), they are all sessions that
-    /// hold permits or share the lock, or the one that holds it exclusively. A session that is first in line is not
-    /// among them.
+    /// For a set of locks ([`all_of`](Self::all_of)), the list contains the holder of each lock. For
+    /// [`Permits`](crate::permits::Permits), it contains every session that holds a permit. For a
+    /// [`SharedLock`](crate::permits::SharedLock), it contains the sessions that share the lock, or the exclusive
+    /// holder. A session that is still waiting as the [first in line](crate::operator::LockFamily::first_in_line) is
+    /// not included.
     ///
-    /// Costs a round trip for each lock or permit, 65 for a shared lock, and two for the description of each holder.
-    /// For sessions of other accounts, the server shows more than the connection id only with the `PROCESS` privilege.
-    /// It is no snapshot: locks may change hands during the call.
+    /// This method costs one round trip for each lock or permit (65 for a shared lock), plus two round trips to
+    /// describe each holder. The result is not a consistent snapshot, because locks may change hands during the call.
+    ///
+    /// Without the `PROCESS` privilege, you see only the connection id of a session that belongs to another account.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -121,23 +128,23 @@ impl NamedLock {
 /// Returns all named locks of the server that `conn` is connected to, with holders and waiters.
 ///
 /// The list comes from `performance_schema.metadata_locks` (MySQL manual, "The metadata_locks Table"). On MariaDB, that
-/// table is switched off by default; then the list comes from `information_schema.METADATA_LOCK_INFO` of the plugin
-/// `metadata_lock_info` (MariaDB manual, "Metadata Lock Info Plugin"). The plugin lists holders only, so the waiters
-/// are in [`NamedLocks::unassigned_waiters`].
+/// table is switched off by default. If it is off, the list comes from `information_schema.METADATA_LOCK_INFO`, which
+/// the plugin `metadata_lock_info` provides (MariaDB manual, "Metadata Lock Info Plugin"). The plugin lists only
+/// holders, so all waiters are then reported in [`NamedLocks::unassigned_waiters`].
 ///
-/// Costs three to five statements, which take longer the more metadata locks there are. It is for operators, not for
-/// sections.
+/// This function runs three to five statements, which get slower as the number of metadata locks on the server grows.
+/// It is meant for operators, so don't call it as part of a section.
 ///
 /// # What it does not promise
 ///
-/// * It is no snapshot. A lock that changes hands during the call may be shown without a holder, or its new holder may
-///   be shown as a waiter.
-/// * The Performance Schema does not list a lock that was acquired while the instrument `wait/lock/metadata/sql/mdl`
-///   was off, for as long as that lock is held.
-/// * Waiters are in the order in which their statements began. For sections, that is the order of the server's queue.
-///   The order may be wrong for a statement that does something slow before `GET_LOCK`, such as `SLEEP(5)`. If MySQL's
-///   consumer `events_statements_current` is off, waiters that came in the same second are in the order of their
-///   connection ids.
+/// * The list is not a consistent snapshot. A lock that changes hands during the call may be shown without a holder, or
+///   its new holder may be shown as a waiter.
+/// * If a lock was acquired while the instrument `wait/lock/metadata/sql/mdl` was off, the Performance Schema omits
+///   that lock for as long as it is held.
+/// * Waiters are sorted by the start time of their statements. For this crate's sections, that order matches the
+///   server's queue. The order may be wrong for a statement that does something slow before `GET_LOCK`, such as
+///   `SLEEP(5)`. If MySQL's consumer `events_statements_current` is off, waiters that arrived in the same second are
+///   sorted by connection id.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -155,36 +162,42 @@ impl NamedLock {
 ///
 /// # Errors
 ///
-/// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if
-/// this account may not see all of them. It never returns a shorter list instead, and refuses a session with a
-/// `sql_select_limit`. On MySQL, the account needs `SELECT` on `performance_schema`. On MariaDB, it needs `PROCESS`,
-/// and for the Performance Schema that `SELECT`, too.
+/// This function returns an error rather than an incomplete list:
+///
+/// * Returns [`OperatorError::ListUnavailable`] if the server can't list its locks.
+/// * Returns [`OperatorError::Denied`] if your account may not see all locks. On MySQL, the account needs `SELECT` on
+///   `performance_schema`. On MariaDB, it needs `PROCESS`, and also `SELECT` on `performance_schema` if the list is to
+///   come from there.
+/// * Returns [`OperatorError::Database`] if the session has a `sql_select_limit`, which could hide rows.
 pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, OperatorError> {
     ready(protocol::named_locks::<Blocking, C>(conn))
 }
 
 /// Checks whether named locks are safe on the server that `conn` is connected to.
 ///
-/// The report says:
+/// The report covers these questions:
 ///
-/// - which server this is, and whether a session can hold several locks at once (MySQL from 5.7.5, MariaDB from
-///   10.0.2);
-/// - whether it is a replica or refuses writes;
-/// - whether it is a node of a cluster (Galera, Group Replication), has left it, or has lost its majority;
-/// - whether statements commit nothing by themselves (`autocommit`), and whether sessions share few threads;
-/// - which timeouts would cut a long section short;
-/// - whether a proxy is in between.
+/// - Which product is the server, and can a session hold several locks at once (MySQL from 5.7.5, MariaDB from 10.0.2)?
+/// - Is the server a replica, or does it refuse writes?
+/// - Is the server a node of a cluster (Galera, Group Replication)? Has it left the cluster, or lost contact with the
+///   majority?
+/// - Is `autocommit` off? Do sessions share a limited pool of server threads?
+/// - Which timeouts would cut a long section short?
+/// - Is there a proxy between the client and the server?
 ///
-/// The guide "servers and proxies" says more about each. This function runs about a dozen statements and changes
-/// nothing. If this account may not see something, a finding says so and has the `GRANT`.
+/// The guide [servers and proxies](crate::docs::servers_and_proxies) explains these topics. This function runs about a
+/// dozen statements and changes nothing on the server. If your account lacks the privilege for a check, the report
+/// contains a finding with the necessary `GRANT`.
 ///
-/// `named-lock doctor` prints it (feature `cli`).
+/// The command `named-lock doctor` (feature `cli`) prints this report.
 ///
 /// # What it does not promise
 ///
-/// It sees one server, from one session, at this moment. A server that is a primary today may be a replica tomorrow. It
-/// does not notice a proxy that gives every client a server connection of its own and does not say its name, nor a
-/// firewall that drops idle connections.
+/// The report describes one server, as one session sees it at this moment. A server that is a primary today may be a
+/// replica tomorrow.
+///
+/// The checks can't detect a proxy that gives every client a dedicated server connection and does not identify itself.
+/// Nor can they detect a firewall that drops idle connections.
 ///
 /// ```no_run
 /// # use diesel::{MysqlConnection, QueryResult};
@@ -200,19 +213,21 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not respond to the simplest of the queries, or if the session has a
-/// `sql_select_limit`, which would hide rows.
+/// Returns Diesel's error if one of the basic queries fails, such as the query for the server's version. Also returns
+/// an error if the session has a `sql_select_limit`, which would hide rows.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> QueryResult<ServerReport> {
     ready(protocol::server_report::<Blocking, C>(conn))
 }
 
-/// Queries about one lock, which need no privilege.
+/// Methods that query the state of one lock. They need no privileges.
 impl LockName {
-    /// Returns whether this lock is free at this moment. One round trip.
+    /// Returns whether this lock is currently free. This method costs one round trip.
     ///
-    /// The result may be outdated when you get it. To acquire the lock if it is free, use
-    /// [`try_with_named_lock`](crate::NamedLockExt::try_with_named_lock). The permits, and the shared lock, of this
-    /// name are other locks: see [`NamedLock::holders`](crate::NamedLock::holders).
+    /// The result may already be outdated when you get it. To acquire the lock if it is free, use
+    /// [`try_with_named_lock`](crate::NamedLockExt::try_with_named_lock).
+    ///
+    /// Permits and shared locks with the same name use different locks on the server, so this method doesn't see them.
+    /// Use [`NamedLock::holders`](crate::NamedLock::holders) to query them.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -232,10 +247,11 @@ impl LockName {
         Ok(ready(who_holds::<Blocking, C>(conn, self))?.is_free())
     }
 
-    /// Returns the session that holds this lock at this moment. `None` if the lock is free.
+    /// Returns the session that currently holds this lock, or `None` if the lock is free.
     ///
-    /// Costs one round trip for the connection id, and two for the rest of the description. For sessions of other
-    /// accounts, the server shows the rest only with the `PROCESS` privilege.
+    /// This method costs one round trip to get the holder's connection id, and two more to get the details of the
+    /// session. Without the `PROCESS` privilege, you see only the connection id of a session that belongs to another
+    /// account.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

@@ -1,11 +1,11 @@
-//! The error of the operator's functions.
+//! The error type of the `operator` module.
 
 use crate::{name::LockName, session::ConnectionId};
 
 type Diesel = diesel::result::Error;
 
-/// The error of [`named_locks`](crate::operator::named_locks) and [`break_lock`](crate::operator::break_lock), with the
-/// statement that an administrator of the server has to run.
+/// The error returned by [`named_locks`](crate::operator::named_locks) and [`break_lock`](crate::operator::break_lock).
+/// If a privilege or a server setting is missing, the error says what an administrator has to do.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -23,38 +23,38 @@ type Diesel = diesel::result::Error;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperatorError {
-    /// The server does not list its named locks: a plugin is missing, or a part of the Performance Schema is switched
-    /// off.
+    /// The server can't list its named locks, because a plugin is missing or a part of the Performance Schema is
+    /// switched off.
     #[error("list of named locks is not available on this server, because {reason}: {remedy}")]
     #[non_exhaustive]
     ListUnavailable {
         /// What is missing or switched off.
         reason: &'static str,
-        /// A statement, or a line of the server's configuration, that switches it on.
+        /// The statement or the line of server configuration that enables the missing feature.
         remedy: &'static str,
     },
 
-    /// This account lacks a privilege.
+    /// The connection's account lacks a privilege.
     #[error("account may not {what}; an administrator can allow it: {grant}")]
     #[non_exhaustive]
     Denied {
-        /// What this account may not do.
+        /// The action that the account is not allowed to perform.
         what: &'static str,
-        /// The `GRANT` for this account, ready to be run.
+        /// A complete `GRANT` statement that gives the account the missing privilege.
         grant: String,
         /// The server's error.
         source: Diesel,
     },
 
-    /// The connection that was to break the lock holds the lock itself. Nothing was done.
+    /// The lock can't be broken, because the caller's own connection holds it. No session was killed.
     #[error(
         "named lock `{name}` is held by this connection ({connection_id}): end its section instead of breaking the lock"
     )]
     #[non_exhaustive]
     HeldHere {
-        /// The lock.
+        /// The name of the lock.
         name: LockName,
-        /// The session that holds it: the caller's own.
+        /// The id of the caller's own session, which holds the lock.
         connection_id: ConnectionId,
     },
 

@@ -1,4 +1,4 @@
-//! The locks of a server, with those of permits and of shared locks put together.
+//! Groups the named locks that belong to the same permits or the same shared lock.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -12,36 +12,37 @@ use crate::{
     session::SessionInfo,
 };
 
-/// The named locks of a server, with those of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put
-/// together. Returned by [`NamedLocks::grouped`].
+/// A list of a server's named locks in which the locks that make up each [`Permits`](crate::permits::Permits) or
+/// [`SharedLock`] are combined into one entry. [`NamedLocks::grouped`] returns this type.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct GroupedLocks {
-    /// The other locks, in the order of [`NamedLocks::locks`].
+    /// The locks that don't belong to permits or a shared lock, in the same order as in [`NamedLocks::locks`].
     pub locks: Vec<LockState>,
-    /// Permits and shared locks, by name.
+    /// The permits and shared locks, sorted by name.
     pub families: Vec<LockFamily>,
-    /// Sessions that wait for a named lock, if the server does not say for which one. Those that are
-    /// [first in line](LockFamily::first_in_line) are not among them.
+    /// The waiting sessions for which the server does not report which lock they are waiting for. A session that is
+    /// [first in line](LockFamily::first_in_line) for permits or a shared lock is not included.
     pub unassigned_waiters: Vec<SessionInfo>,
 }
 
-/// The permits of one name, or one shared lock, with the sessions that hold them and wait for them.
+/// One set of permits or one shared lock, with its holders and waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockFamily {
-    /// The name that [`Permits::new`](crate::permits::Permits::new) or [`SharedLock::new`] got, such as `mail`. MySQL
-    /// lists it in lower case.
+    /// The name that was passed to [`Permits::new`](crate::permits::Permits::new) or [`SharedLock::new`], such as
+    /// `mail`. MySQL lists the name in lower case.
     pub name: LockName,
-    /// What it is.
+    /// Whether this family is a set of permits or a shared lock.
     pub kind: FamilyKind,
-    /// The sessions that hold permits, or the lock. The holder of the lowest number comes first.
+    /// The sessions that hold permits or the shared lock, sorted by the lowest of their
+    /// [`numbers`](FamilyHolder::numbers).
     pub holders: Vec<FamilyHolder>,
-    /// The session whose turn it is. It waits for those in `holders`, and may have some of the permits that it wants.
-    /// So may a session that wants a shared lock exclusively.
+    /// The session at the front of the queue, which is waiting for the sessions in `holders`. It may already hold some
+    /// of the permits that it wants, or part of a shared lock that it wants exclusively.
     pub first_in_line: Option<FamilyHolder>,
-    /// The sessions that wait behind it, in the order in which they came. On MariaDB without the Performance Schema,
-    /// they are in [`GroupedLocks::unassigned_waiters`].
+    /// The sessions that are waiting behind `first_in_line`, in order of arrival. On MariaDB without the Performance
+    /// Schema, these sessions are listed in [`GroupedLocks::unassigned_waiters`] instead.
     pub waiters: Vec<SessionInfo>,
 }
 
@@ -51,25 +52,26 @@ pub struct LockFamily {
 pub struct FamilyHolder {
     /// The session.
     pub session: SessionInfo,
-    /// One of the server's locks that it holds, such as `mail:permit#2`, for
-    /// [`break_lock`](fn@crate::operator::break_lock). If it is first in line or holds all of them, that is the
-    /// turnstile, such as `mail:permit#wait`.
+    /// The name of one named lock that the session holds, such as `mail:permit#2`. You can pass this name to
+    /// [`break_lock`](fn@crate::operator::break_lock). If the session is first in line or holds all locks of the
+    /// family, this is the name of the [turnstile](crate::permits::Permits#how-it-works), such as `mail:permit#wait`.
     pub lock: LockName,
-    /// The numbers of its permits, or of its places in a shared lock, starting at 1. Number 2 is the server's lock
-    /// `mail:permit#2`.
+    /// The numbers of the permits, or of the places in a shared lock, that the session holds. Numbers start at 1. For
+    /// example, permit 2 of `mail` is the named lock `mail:permit#2`.
     pub numbers: Vec<u32>,
-    /// Whether it holds a shared lock exclusively.
+    /// Whether the session holds a shared lock exclusively.
     pub is_exclusive: bool,
-    /// For how long it has held all of this. `None` if the server does not say: see [`LockState::held_for`].
+    /// The time since the session acquired the most recent of its locks in this family. `None` if the server does not
+    /// report that time (see [`LockState::held_for`]).
     pub held_for: Option<Duration>,
 }
 
 impl NamedLocks {
-    /// Returns the same list, with the locks of each [`Permits`](crate::permits::Permits) and each [`SharedLock`] put
-    /// together.
+    /// Returns a copy of this list in which the locks that make up each [`Permits`](crate::permits::Permits) or
+    /// [`SharedLock`] are combined into one entry.
     ///
-    /// In [`locks`](Self::locks), each permit that is held is a lock, and an exclusive section holds 65. The text
-    /// (`{}`) of [`NamedLocks`] is grouped, too.
+    /// The ungrouped [`locks`](Self::locks) field has one entry for each permit that is held, and 65 entries for a
+    /// shared lock that is held exclusively. Formatting a [`NamedLocks`] with `{}` prints the grouped list.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -85,9 +87,9 @@ impl NamedLocks {
     ///
     /// # What it does not promise
     ///
-    /// * A lock is known by its name only. If another program has named a lock `mail:permit#2`, it is shown as a
-    ///   permit.
-    /// * The server does not know how many permits there are. Only those that are held are listed.
+    /// * Locks are grouped by their names alone. If another program names a lock `mail:permit#2`, that lock is shown as
+    ///   a permit.
+    /// * The server does not know the total number of permits, so only the permits that are held are listed.
     #[must_use]
     pub fn grouped(&self) -> GroupedLocks {
         let mut locks = Vec::new();
@@ -107,8 +109,9 @@ impl NamedLocks {
     }
 }
 
+/// Combines the listed locks of one set of permits or one shared lock, and works out each session's role.
 fn build_family(name: LockName, kind: FamilyKind, mut members: Vec<(Member, &LockState)>) -> LockFamily {
-    // The turnstile comes first, and so does the session that holds it.
+    // Sorting puts the turnstile before the slots. So if a session holds the turnstile, it becomes `holders[0]`.
     members.sort_by_key(|(member, _)| *member);
     let mut holders: Vec<FamilyHolder> = Vec::new();
     for (member, lock) in &members {
@@ -179,7 +182,7 @@ impl fmt::Display for LockFamily {
     }
 }
 
-/// `#1, #2`.
+/// Formats slot numbers like `#1, #2`.
 fn format_numbers(numbers: &[u32]) -> String {
     numbers.iter().map(|number| format!("#{number}")).collect::<Vec<_>>().join(", ")
 }

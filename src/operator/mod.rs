@@ -1,8 +1,20 @@
-//! For operators: who holds which lock, whether named locks are safe on a server, and killing the session that holds
-//! one.
+//! Tools for operators: see who holds which lock, check whether named locks are safe on a server, and kill the session
+//! that holds a lock.
 //!
-//! For the connections of `diesel-async`, the same is in `nonblocking::operator`.
+//! The equivalent functions for `diesel-async` connections are in `nonblocking::operator`.
 
+// `blocking` and `nonblocking` contain the public functions. They are thin wrappers around `protocol`, which implements
+// the operations once for any `Driver`.
+//
+// To list locks, `sql::named_locks` queries one row per holder or waiter, and `protocol` collects the rows into the
+// types of `named_locks`. `families` then groups the locks that belong to the same permits or shared lock.
+//
+// To create a server report, `sql::facts` queries *facts*, which are the raw settings and state of the server.
+// `diagnosis` turns the facts into *findings*, which say what a fact means for named locks. The types of the findings
+// are in `report`.
+//
+// Listing locks and killing sessions can need privileges. If the server denies a statement, `sql` builds an
+// `OperatorError` that contains the missing `GRANT`.
 #[cfg(feature = "blocking")]
 mod blocking;
 mod diagnosis;

@@ -1,20 +1,21 @@
-//! Which sessions hold named locks, and which wait for them.
+//! The types that list a server's named locks with their holders and waiters.
 
 use std::{fmt, time::Duration};
 
 use crate::{name::folded, session::SessionInfo};
 
-/// The named locks of a server, returned by [`named_locks`](super::named_locks()). Its text has a line for each
-/// session.
+/// The named locks of a server, as returned by [`named_locks`](super::named_locks()). Formatting the list with `{}`
+/// prints one line for each holder and each waiter.
 ///
-/// Permits and shared locks are several of the server's locks: [`grouped`](Self::grouped) puts them together.
+/// Permits and shared locks each consist of several named locks, which this list shows separately. Use
+/// [`grouped`](Self::grouped) to combine them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct NamedLocks {
-    /// The locks that are held or waited for, by name: each as the server has it.
+    /// The locks that a session holds or waits for, sorted by name. Each entry is a single named lock on the server.
     pub locks: Vec<LockState>,
-    /// Sessions that wait for a named lock, if the server does not say for which one: MariaDB without the Performance
-    /// Schema. The session that has waited longest comes first.
+    /// The waiting sessions for which the server does not report which lock they are waiting for. This happens on
+    /// MariaDB without the Performance Schema. The session that has waited longest comes first.
     pub unassigned_waiters: Vec<SessionInfo>,
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "use `unassigned_waiters`")]
@@ -25,14 +26,16 @@ pub struct NamedLocks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockState {
-    /// The name as the server lists it. MySQL lists it in lower case, MariaDB cuts it after 64 characters.
+    /// The lock's name as the server lists it. MySQL converts the name to lower case, and MariaDB truncates it to 64
+    /// characters.
     pub name: String,
-    /// The session that holds it. `None` in the moment between two holders.
+    /// The session that holds the lock. `None` if the lock was passing from one holder to the next when it was listed.
     pub holder: Option<SessionInfo>,
-    /// For how long it has been held. `None` if the server does not say. MySQL and MariaDB's Performance Schema never
-    /// say it. MariaDB's plugin says it in newer versions (seen in 10.11.19).
+    /// How long the lock has been held, or `None` if the server does not report that time. MySQL and MariaDB's
+    /// Performance Schema never report it. Newer versions of MariaDB's `metadata_lock_info` plugin do (seen in
+    /// 10.11.19).
     pub held_for: Option<Duration>,
-    /// The sessions that wait for it, in the order in which they came.
+    /// The sessions that are waiting for the lock, in order of arrival.
     pub waiters: Vec<SessionInfo>,
 }
 
@@ -77,8 +80,8 @@ impl NamedLocks {
         self.locks.iter().filter(move |lock| folded(&lock.name).starts_with(&prefix))
     }
 
-    /// Returns the locks of a scope, which [`LockName::scoped`](crate::LockName::scoped) names `scope:…`, ignoring
-    /// letter case.
+    /// Returns the locks whose names begin with `scope` and a colon, ignoring letter case.
+    /// [`LockName::scoped`](crate::LockName::scoped) creates such names.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;

@@ -1,4 +1,4 @@
-//! For operators, on async connections.
+//! The `operator` functions for async connections.
 #![expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
 
 use diesel::result::QueryResult;
@@ -15,7 +15,7 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// Returns whether this lock is free at this moment, like [`LockName::is_free`]. One round trip.
+/// Returns whether the named lock is currently free, like [`LockName::is_free`]. This function costs one round trip.
 ///
 /// # Errors
 ///
@@ -28,7 +28,8 @@ pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<O
     }
 }
 
-/// Returns the session that holds this lock at this moment, like [`LockName::holder`]. `None` if the lock is free.
+/// Returns the session that currently holds the named lock, like [`LockName::holder`]. Returns `None` if the lock is
+/// free.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -56,8 +57,8 @@ pub fn holder<C: AnyConnection>(
     }
 }
 
-/// Returns the sessions that hold this lock at this moment, each once, like
-/// [`NamedLock::holders`](crate::NamedLock::holders). It is empty if the lock is free.
+/// Returns the sessions that currently hold `lock`, without duplicates, like
+/// [`NamedLock::holders`](crate::NamedLock::holders). The list is empty if the lock is free.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -86,7 +87,8 @@ pub fn holders<C: AnyConnection>(
 
 /// Returns all named locks of the server that `conn` is connected to, with holders and waiters.
 ///
-/// [`named_locks`](fn@crate::operator::named_locks) says where the list comes from, and what it does not promise.
+/// See the blocking [`named_locks`](fn@crate::operator::named_locks) for the source of the list and for its
+/// limitations.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -104,8 +106,8 @@ pub fn holders<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns [`OperatorError::ListUnavailable`] if the server does not list its locks, and [`OperatorError::Denied`] if
-/// this account may not see all of them. It never returns an empty list instead.
+/// Returns [`OperatorError::ListUnavailable`] if the server can't list its locks, and [`OperatorError::Denied`] if your
+/// account may not see all locks. The function never hides these problems by returning an empty list.
 pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);
@@ -114,11 +116,12 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
     }
 }
 
-/// Kills the session that holds the named lock, and returns its description. Returns `None` if no session was killed:
-/// none held the lock, or its holder released it first.
+/// Kills the session that holds the named lock, and returns a description of that session. Returns `None` if no session
+/// was killed, because the lock was free or its holder released it first.
 ///
-/// **For an operator, and dangerous.** [`break_lock`](fn@crate::operator::break_lock) says why, and what it does not
-/// promise. If the future is dropped, the session may have been killed or not.
+/// **This function is dangerous, and is meant for operators.** See the blocking
+/// [`break_lock`](fn@crate::operator::break_lock) for its risks and limitations. If you drop the future, the session
+/// may or may not have been killed.
 ///
 /// ```no_run
 /// # use diesel_async::AsyncMysqlConnection;
@@ -135,10 +138,10 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
 ///
 /// # Errors
 ///
-/// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. Nothing was done.
-/// * Returns [`OperatorError::Denied`], after a second, if this account may not kill the session.
-/// * Returns [`OperatorError::Database`] if the session still still holds the lock ten seconds after `KILL`. It may be
-///   rolling back. Try again.
+/// * Returns [`OperatorError::HeldHere`] if `conn` itself holds the lock. No session was killed.
+/// * Returns [`OperatorError::Denied`] after one second if your account may not kill the session.
+/// * Returns [`OperatorError::Database`] if the session still holds the lock ten seconds after `KILL`. The session may
+///   be rolling back a transaction, so try again.
 pub fn break_lock<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
@@ -150,10 +153,10 @@ pub fn break_lock<C: AnyConnection>(
     }
 }
 
-/// Kills this session if it holds the named lock, and returns whether it did, like
-/// [`kill_holder`](fn@crate::operator::kill_holder).
+/// Kills the session `connection_id` if it holds the named lock, and returns whether the session was killed. This is
+/// the async version of [`kill_holder`](fn@crate::operator::kill_holder).
 ///
-/// If the future is dropped, the session may have been killed or not.
+/// If you drop the future, the session may or may not have been killed.
 ///
 /// # Errors
 ///
@@ -172,7 +175,8 @@ pub fn kill_holder<C: AnyConnection>(
 
 /// Checks whether named locks are safe on the server that `conn` is connected to.
 ///
-/// [`server_report`](fn@crate::operator::server_report) says what it finds out, and what it does not promise.
+/// See the blocking [`server_report`](fn@crate::operator::server_report) for the list of checks and for their
+/// limitations.
 ///
 /// ```no_run
 /// # use diesel::QueryResult;
@@ -189,7 +193,8 @@ pub fn kill_holder<C: AnyConnection>(
 ///
 /// # Errors
 ///
-/// Returns Diesel's error if the server does not respond to the simplest of the queries.
+/// Returns Diesel's error if one of the basic queries fails, such as the query for the server's version. Also returns
+/// an error if the session has a `sql_select_limit`, which would hide rows.
 pub fn server_report<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<ServerReport>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);

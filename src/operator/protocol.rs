@@ -1,4 +1,5 @@
-//! The protocol of the operator's functions, written once over any driver.
+//! The implementation of the `operator` functions. It is generic over the driver, so the blocking and async APIs share
+//! it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -52,7 +53,8 @@ pub(crate) async fn holders<D: Driver<C>, C>(conn: &mut C, lock: &NamedLock) -> 
         holder_ids.push(who_holds::<D, C>(conn, name).await?.holder);
     }
     if lock.slots().is_some() {
-        // The turnstile's. A session that holds it and not all slots is first in line.
+        // For permits and shared locks, the first entry is the holder of the turnstile. Unless that session also holds
+        // every slot, it is still waiting at the front of the queue, so don't report it as a holder.
         let turnstile_holder = holder_ids.remove(0);
         if holder_ids.iter().any(|holder| *holder != turnstile_holder) {
             holder_ids.retain(|holder| *holder != turnstile_holder);

@@ -1,16 +1,17 @@
-//! Whether named locks are safe on a server.
+//! The types of the report that says whether named locks are safe on a server.
 
 use std::fmt;
 
-/// The findings of [`server_report`](super::server_report) about a server. `{}` prints them for people.
+/// The findings of [`server_report`](super::server_report) about a server. Format it with `{}` to get a human-readable
+/// report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServerReport {
-    /// The product.
+    /// The server's product, such as MySQL or MariaDB.
     pub product: Product,
     /// The server's response to `VERSION()`.
     pub version: String,
-    /// The findings, the most severe first.
+    /// The findings, sorted from the most severe to the least severe.
     pub findings: Vec<Finding>,
 }
 
@@ -26,7 +27,7 @@ pub enum Product {
     Aurora,
     /// TiDB, of PingCAP.
     TiDb,
-    /// Vitess, also as PlanetScale.
+    /// Vitess, including PlanetScale.
     Vitess,
 }
 
@@ -38,20 +39,21 @@ pub struct Finding {
     pub topic: Topic,
     /// The severity.
     pub severity: Severity,
-    /// The fact, and what it means for a named lock.
+    /// A description of what was found and of what it means for named locks.
     pub meaning: String,
-    /// What to do. Empty if there is nothing to do.
+    /// The recommended action. The string is empty if no action is needed.
     pub advice: String,
 }
 
-/// The severity of a [`Finding`]. The greater, the worse.
+/// The severity of a [`Finding`]. A more severe value compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Good to know.
+    /// The finding is only informational.
     Info,
-    /// Sections are exclusive, but some will fail without need. Or this could not be found out.
+    /// Sections are exclusive, but some of them will fail unnecessarily. This severity is also used if a check could
+    /// not be completed.
     Warning,
-    /// **Sections may not be exclusive here.**
+    /// **Sections may not be exclusive on this server.**
     Danger,
 }
 
@@ -79,7 +81,7 @@ pub enum Topic {
     IdleTimeout,
     /// How long a statement may run.
     StatementTimeLimit,
-    /// Something between the client and the server.
+    /// A proxy or router between the client and the server.
     Proxy,
     /// A table of this crate in the current database needs an upgrade.
     TableFormat,

@@ -1,4 +1,7 @@
-//! Turns facts about a server into findings about named locks. No I/O.
+//! Turns the [`Facts`] that were queried from a server into a [`ServerReport`], without any I/O.
+//!
+//! Each check is a function that takes the facts and returns zero or more findings. [`report`] runs all checks and
+//! sorts the findings by severity.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +14,7 @@ use super::{
     sql::facts::{Facts, OutdatedTable, Variables},
 };
 
-/// A section may compute for this long without touching its connection.
+/// How long we assume that a section may work without using its connection. A shorter idle timeout causes a warning.
 const LONG_SECTION: Duration = Duration::from_secs(3600);
 
 pub(crate) fn report(facts: Facts) -> ServerReport {
@@ -40,18 +43,21 @@ fn finding(topic: Topic, severity: Severity, meaning: impl Into<String>, advice:
     Finding { topic, severity, meaning: meaning.into(), advice: advice.into() }
 }
 
+/// Creates the warning for a check whose query failed. The error's message becomes the advice.
 fn undetermined(topic: Topic, what: &str, error: &OperatorError) -> Finding {
     finding(topic, Severity::Warning, format!("Could not determine whether this server is {what}."), error.to_string())
 }
 
 impl Facts {
-    /// `READ_ONLY` has several words for it, from MariaDB 12 on.
+    /// Returns whether `variable` exists and is switched on. Any value other than the known "off" values counts as on,
+    /// because `READ_ONLY` has several "on" values from MariaDB 12 onward, such as `NO_LOCK`.
     fn is_on(&self, variable: &str) -> bool {
         let is_off = |value: &str| ["", "0", "OFF"].iter().any(|off| value.eq_ignore_ascii_case(off));
         self.variables.get(variable).is_some_and(|value| !is_off(value))
     }
 
-    /// A time limit. `None` if it is off.
+    /// Returns the time limit that `variable` specifies in multiples of `unit`. Returns `None` if the limit is off or
+    /// the server doesn't have the variable.
     fn limit(&self, variable: &str, unit: Duration) -> Option<Duration> {
         let count: f64 = self.variables.get(variable)?.parse().ok()?;
         (count > 0.0).then(|| unit.mul_f64(count.min(1e9)))
@@ -69,6 +75,7 @@ fn product_of(facts: &Facts) -> Product {
     }
 }
 
+/// Reports the limitations of a product that is neither MySQL nor MariaDB, but speaks their protocol.
 fn compatible_product(facts: &Facts) -> Vec<Finding> {
     let new_finding = |severity, meaning, advice| vec![finding(Topic::Compatibility, severity, meaning, advice)];
     match product_of(facts) {
@@ -93,7 +100,7 @@ fn compatible_product(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-/// The README names the same versions, and the tests run on them.
+/// Returns the oldest supported version of `product`. The README states the same versions, and the tests run on them.
 fn oldest_supported(product: Product) -> &'static str {
     if product == Product::MariaDb { "10.5" } else { "5.7.20" }
 }
@@ -110,7 +117,8 @@ fn unsupported_version(facts: &Facts) -> Vec<Finding> {
 }
 
 fn outdated_tables(facts: &Facts) -> Vec<Finding> {
-    // `MIGRATIONS` would not help if an upgrade was recorded without having changed the table.
+    // The advice doesn't suggest running `MIGRATIONS`, which would have no effect if an upgrade was recorded as applied
+    // without having changed the table.
     const UPGRADE: &str = "Run `named-lock init --apply`, or the SQL of `named-lock init`, as an account with CREATE, ALTER and SELECT \
                            on the tables. Both keep all rows.";
     let describe = |OutdatedTable { name, visible_columns }: &OutdatedTable| {
@@ -385,7 +393,8 @@ fn proxy(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-/// The first three numbers. Some servers prefix `5.5.5-`, for old replicas.
+/// Parses the major, minor and patch numbers of a version string. Skips the prefix `5.5.5-`, which some servers add for
+/// compatibility with old replicas.
 fn version_number(version: &str) -> [u32; 3] {
     let version = version.strip_prefix("5.5.5-").unwrap_or(version);
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));

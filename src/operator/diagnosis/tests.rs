@@ -1,10 +1,10 @@
-//! What can't be run here: other products, old versions, proxies. The rest is tested on real servers
-//! (`tests/operator`).
+//! Tests with made-up facts, for setups that the test suite can't run, such as other products, old versions and
+//! proxies. `tests/operator` tests the remaining cases on real servers.
 
 use super::*;
 use crate::operator::sql::facts::GroupMember;
 
-/// A server about which there is nothing to say but that it is healthy.
+/// Returns the facts of a healthy standalone server with the given version and variables.
 fn facts(version: &str, variables: &[(&str, &str)]) -> Facts {
     Facts {
         version: version.into(),

@@ -1,4 +1,4 @@
-//! What a server says about itself, as far as it concerns named locks.
+//! Queries the settings and state of a server that are relevant to named locks.
 
 use std::collections::HashMap;
 
@@ -11,26 +11,30 @@ use diesel::{
 use super::{Privilege, query_privileged, query_rows, version};
 use crate::{driver::Driver, operator::error::OperatorError};
 
-/// Variables of a server, by their names in upper case: those that it has.
+/// The values of server variables, keyed by their names in upper case. A variable that the server doesn't have is
+/// absent.
 pub(crate) type Variables = HashMap<String, String>;
 
+/// The raw information about a server from which `diagnosis` derives the report.
 pub(crate) struct Facts {
     pub(crate) version: String,
-    /// As they are for this session.
+    /// The values of the system variables in this session.
     pub(crate) variables: Variables,
-    /// As they are for new sessions.
+    /// The global values of system variables, which new sessions start with.
     pub(crate) global_variables: Variables,
-    /// Of a Galera node only.
+    /// Galera's status variables. The map is empty if the server doesn't support Galera.
     pub(crate) status: Variables,
-    /// The servers that it replicates from.
+    /// The hosts that this server replicates from.
     pub(crate) replication_sources: Result<Vec<String>, OperatorError>,
-    /// The members of its Group Replication group; none if it is configured for no group.
+    /// The members of the server's Group Replication group. The list is empty if no group is configured.
     pub(crate) members: Result<Vec<GroupMember>, OperatorError>,
-    /// The results of several queries for the id of this session.
+    /// The results of querying `CONNECTION_ID()` several times. If they differ, a proxy is switching between sessions.
     pub(crate) connection_ids: Vec<u64>,
-    /// The servers that responded to `SHOW`, a plain `SELECT`, and a `SELECT` with a lock function.
+    /// The identities (`host:port:server_id`) of the servers that responded to a `SHOW`, a plain `SELECT`, and a
+    /// `SELECT` with a lock function. If they differ, a proxy is routing statements to different servers.
     pub(crate) servers: Vec<String>,
-    /// Whether MySQL Router told the server for which client it opened this session.
+    /// Whether the session has the connection attribute `_client_ip`, in which MySQL Router passes on its client's
+    /// address.
     pub(crate) via_router: bool,
     /// The crate's tables in the current database that are not known to have the current format.
     pub(crate) outdated_tables: Vec<OutdatedTable>,
@@ -40,24 +44,25 @@ pub(crate) struct Facts {
 pub(crate) struct OutdatedTable {
     #[diesel(sql_type = Text)]
     pub(crate) name: String,
-    /// It is 0 if this account may not see them. Then the format is unknown.
+    /// The number of the table's columns that this account may see. If the number is 0, the table's format is unknown.
     #[diesel(sql_type = BigInt)]
     pub(crate) visible_columns: i64,
 }
 
-/// A member of a group, as the queried server sees it.
+/// A member of a Group Replication group, as the queried server sees it.
 #[derive(QueryableByName)]
 pub(crate) struct GroupMember {
     #[diesel(sql_type = Text)]
     pub(crate) role: String,
     #[diesel(sql_type = Text)]
     pub(crate) state: String,
-    /// Whether it is the queried server.
+    /// Whether this member is the queried server itself.
     #[diesel(sql_type = Bool)]
     pub(crate) is_own: bool,
 }
 
-/// Queries all facts. What this account may not see is an error in its place.
+/// Queries all facts about the server. If the account may not see the replication sources or the group members, the
+/// error is stored in the corresponding field of [`Facts`], and the function still succeeds.
 pub(crate) async fn gather<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Facts> {
     let version = version::<D, C>(conn).await?;
     let variables = variables::<D, C>(conn, VARIABLES).await?;
@@ -122,7 +127,8 @@ struct ReplicationSource {
 }
 
 async fn replication_sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Result<Vec<String>, OperatorError> {
-    // What `SHOW REPLICA STATUS` says; that one can't be prepared. A member of a group catches up over a channel, too.
+    // This table has the same hosts as `SHOW REPLICA STATUS`, which can't be sent as a prepared statement. The query
+    // excludes the channels of Group Replication, which a group member uses to catch up with its group.
     const ON_MYSQL: &str = "
         SELECT HOST AS Master_Host FROM performance_schema.replication_connection_configuration
         WHERE LEFT(CHANNEL_NAME, 18) <> 'group_replication_'";
@@ -136,7 +142,8 @@ async fn replication_sources<D: Driver<C>, C>(conn: &mut C, mariadb: bool) -> Re
 }
 
 async fn members<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<GroupMember>, OperatorError> {
-    // Of a server that has not joined since its start there is one row, without an id.
+    // If the server has not joined its group since it started, the table has a single row with an empty `MEMBER_ID`.
+    // That row describes the server itself.
     const QUERY: &str = "
         SELECT MEMBER_ROLE AS role, MEMBER_STATE AS state, MEMBER_ID IN (@@server_uuid, '') AS is_own
         FROM performance_schema.replication_group_members";
@@ -151,7 +158,8 @@ struct Session {
 
 async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> {
     const TIMES: usize = 5;
-    // Not prepared once and for all: what is prepared may be what ties a proxy to a session.
+    // Don't cache this query as a prepared statement. A prepared statement may make a proxy pin the connection to one
+    // session, which would hide the switching of sessions that we want to detect.
     const QUERY: &str = "SELECT CONNECTION_ID() AS id LIMIT 1";
 
     let mut ids = Vec::new();
@@ -162,12 +170,14 @@ async fn connection_ids<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Vec<u64>> 
     Ok(ids)
 }
 
-/// Leaves out a query that fails, as it may on a product that only resembles MySQL.
+/// Returns the identity of the server that responds to each of three kinds of statement. `from_show` holds the result
+/// of the first kind, `SHOW VARIABLES`. A query that fails is skipped, because a product that only resembles MySQL may
+/// not support it.
 async fn servers<D: Driver<C>, C>(conn: &mut C, from_show: &Variables) -> Vec<String> {
     let from_show: Option<Vec<_>> =
         ["HOSTNAME", "PORT", "SERVER_ID"].iter().map(|name| from_show.get(*name).cloned()).collect();
     let mut servers = Vec::from_iter(from_show.map(|parts| parts.join(":")));
-    // A proxy routes by the text, so the lock function need not be called.
+    // A proxy routes a statement by its text, so `GET_LOCK` only has to appear in the query and is never executed.
     for lock_function in ["0", "IF(FALSE, GET_LOCK('diesel-named-lock', 0), 0)"] {
         let query = format!(
             "SELECT {lock_function}, 'server' AS Variable_name, CONCAT_WS(':', @@hostname, @@port, @@server_id) AS Value"
@@ -183,7 +193,8 @@ struct Count {
     count: i64,
 }
 
-/// `false` as well if the server does not record the attributes, or this account may not see its own.
+/// Returns whether the session was opened by MySQL Router, according to its connection attributes. Returns `false` if
+/// the server doesn't record the attributes, or if the account may not read them.
 async fn via_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     const QUERY: &str = "
         SELECT COUNT(*) AS count FROM performance_schema.session_account_connect_attrs
@@ -191,7 +202,8 @@ async fn via_router<D: Driver<C>, C>(conn: &mut C) -> bool {
     query_rows::<D, C, Count>(conn, QUERY).await.is_ok_and(|found| found.iter().any(|found| found.count > 0))
 }
 
-/// Leaves out a table that does not exist, or on which this account has no privilege. It decides as the migrations do.
+/// Returns this crate's tables whose format is old or unknown, using the same test as the migrations. Omits a table if
+/// it doesn't exist, or if the account has no privilege on it.
 async fn outdated_tables<D: Driver<C>, C>(conn: &mut C) -> Vec<OutdatedTable> {
     let mut outdated = Vec::new();
     for (table, column) in [("named_lock_fences", "checks"), ("named_lock_ledger", "tracked_run")] {

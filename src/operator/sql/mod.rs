@@ -1,4 +1,8 @@
-//! The operator's queries, and the privileges that they need.
+//! The queries of the `operator` module, and the privileges that they need.
+//!
+//! `named_locks` lists the server's locks, and `facts` collects the input for the server report. This file has the
+//! helpers that both use to send a query, and to turn a "permission denied" error into an [`OperatorError::Denied`]
+//! with the missing `GRANT`.
 
 pub(crate) mod facts;
 pub(crate) mod named_locks;
@@ -21,8 +25,8 @@ use crate::{
 
 /// Sends a query, and retries it if `KILL QUERY` may have interrupted it.
 ///
-/// An interrupted query must fail, or it would go unnoticed. So don't use `EXISTS (SELECT …)`: both servers treat an
-/// interrupted subquery as empty, and return 0 without an error.
+/// The retry relies on an interrupted query returning an error. So don't use `EXISTS (SELECT …)` in `query`: both MySQL
+/// and MariaDB treat an interrupted subquery as empty, and return 0 without an error.
 pub(crate) async fn query_rows<D, C, R>(conn: &mut C, query: &str) -> Result<Vec<R>, Failed>
 where
     D: Driver<C>,
@@ -31,7 +35,7 @@ where
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, sql_query(query)).await)
 }
 
-/// Sends a query that needs this privilege.
+/// Sends a query that needs `privilege`. Returns [`OperatorError::Denied`] if the account lacks the privilege.
 pub(crate) async fn query_privileged<D, C, R>(
     conn: &mut C,
     privilege: Privilege,
@@ -52,24 +56,26 @@ where
 pub(crate) enum Privilege {
     PerformanceSchema,
     Process,
-    /// MariaDB's.
+    /// The privilege to see the replication status on MariaDB.
     ReplicaStatus,
     Kill,
 }
 
-/// Returns whether a statement that needs this privilege failed for lack of it. Call it right after the failure.
+/// Converts the error of a statement that needs `privilege` into an [`OperatorError`], which is `Denied` if the account
+/// lacks the privilege. Call this function right after the failure, because it reads the session's last error number.
 pub(crate) async fn explain<D: Driver<C>, C>(conn: &mut C, privilege: Privilege, error: Error) -> OperatorError {
     let number = error_number::<D, C>(conn, &error).await;
     explain_failed::<D, C>(conn, privilege, Failed { number, error }).await
 }
 
-/// Explains the failure of a statement whose error number is known.
+/// Converts an error like [`explain`], for callers that have already read the error number.
 pub(crate) async fn explain_failed<D: Driver<C>, C>(
     conn: &mut C,
     privilege: Privilege,
     Failed { number, error }: Failed,
 ) -> OperatorError {
-    // No SELECT on a table, not the owner of a thread, no access to what needs a privilege.
+    // These errors mean that a privilege is missing: access to a table was denied (1142), the session to kill belongs
+    // to another account (1095), or the statement needs a specific privilege (1227).
     let Some(1142 | 1095 | 1227) = number else { return error.into() };
     let response =
         query_rows::<D, C, Account>(conn, "SELECT VERSION() AS version, CURRENT_USER() AS account LIMIT 1").await;
@@ -79,6 +85,8 @@ pub(crate) async fn explain_failed<D: Driver<C>, C>(
 }
 
 impl Privilege {
+    /// Returns a description of the action that needs this privilege, and the text to put between `GRANT` and `TO` on a
+    /// server of the given version.
     fn action_and_grant(self, version: &str) -> (&'static str, &'static str) {
         match self {
             Self::PerformanceSchema => ("see the server's Performance Schema", "SELECT ON performance_schema.*"),
@@ -96,7 +104,7 @@ impl Privilege {
     }
 }
 
-/// The server's version, and the account that this session has the privileges of.
+/// The server's version, and the account whose privileges this session has.
 #[derive(QueryableByName)]
 struct Account {
     #[diesel(sql_type = Text)]
@@ -106,16 +114,16 @@ struct Account {
 }
 
 impl Account {
-    /// As a `GRANT` takes it.
+    /// Formats the account as `'user'@'host'`, for use in a `GRANT` statement.
     fn quoted(&self) -> String {
-        // A user's name may have an `@` in it, a host's may not.
+        // Split at the last `@`, because a user name may contain an `@` but a host name may not.
         let (user, host) = self.account.rsplit_once('@').unwrap_or((&self.account, "%"));
         let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
         format!("{}@{}", quoted(user), quoted(host))
     }
 }
 
-/// The server's response to `VERSION()`.
+/// The server's response to `VERSION()`, and the session's `sql_select_limit`.
 #[derive(QueryableByName)]
 pub(crate) struct Version {
     #[diesel(sql_type = Text)]
@@ -134,11 +142,13 @@ impl Version {
     }
 }
 
-/// To be called before queries whose results may have many rows.
+/// Queries the server's version, and checks that the session doesn't limit the number of rows in a result. Call this
+/// function before any query that may return many rows.
 ///
 /// # Errors
 ///
-/// Returns an error, too, if the session's `sql_select_limit` could silently cut their results, also those of `SHOW`.
+/// Returns an error if the query fails, or if the session has a `sql_select_limit`. That limit could silently truncate
+/// the results of later queries, including `SHOW` statements.
 pub(crate) async fn version<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Version> {
     const QUERY: &str = "SELECT VERSION() AS version, @@sql_select_limit AS select_limit LIMIT 1";
 

@@ -1,4 +1,4 @@
-//! The locks of the whole server, their holders and waiters.
+//! Queries that list all named locks of a server, with their holders and waiters.
 
 use diesel::{
     QueryableByName,
@@ -19,7 +19,7 @@ use crate::{
 /// A session that holds a named lock or waits for one.
 #[derive(QueryableByName)]
 pub(crate) struct LockRow {
-    /// `None` if the server does not say for which lock it waits.
+    /// The name of the lock. `None` for a waiting session if the server does not report which lock it is waiting for.
     #[diesel(sql_type = Nullable<Text>)]
     pub(crate) name: Option<String>,
     #[diesel(sql_type = Bool)]
@@ -32,14 +32,16 @@ pub(crate) struct LockRow {
     pub(crate) process: Process,
 }
 
-/// Returns holders and waiters, the waiters of each lock in their order.
+/// Returns one row for each holder and each waiter of a named lock. The waiters of a lock are in order of arrival.
 pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     let version = version::<D, C>(conn).await?;
     if version.is_mariadb() {
         return lock_rows_on_mariadb::<D, C>(conn).await;
     }
     check_instrumentation::<D, C>(conn).await?;
-    // In MySQL 8.0, only the old process list has the text of a prepared statement. But that list fails on some texts.
+    // In MySQL 8.0, only `information_schema.PROCESSLIST` shows the text of a prepared statement, so try that table
+    // first. Reading it fails while any session runs a statement with a character above U+FFFF. If the query fails,
+    // fall back to the Performance Schema alone.
     if version.into_string().starts_with("8.0") {
         let join = "LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.PROCESSLIST_ID";
         if let Ok(lock_rows) =
@@ -51,10 +53,12 @@ pub(crate) async fn lock_rows<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
     query_privileged::<D, C, _>(conn, Privilege::PerformanceSchema, &mysql_query("t.PROCESSLIST_INFO", "")).await
 }
 
-/// `info` is the expression for the text of a session's statement, and `join` adds the table that it needs.
+/// Builds the query that lists locks on MySQL. `info` is the SQL expression for the text of a session's statement, and
+/// `join` adds any table that the expression needs.
 fn mysql_query(info: &str, join: &str) -> String {
-    // A statement waits only in its last step, so the order of the statements' starts is the order of the queue. If the
-    // starts are not recorded (consumer `events_statements_current`), there are only whole seconds.
+    // Our statements wait for the lock only as their last step, so sorting by start time gives the order of the lock's
+    // queue. Precise start times are recorded only if the consumer `events_statements_current` is on. Otherwise the
+    // query falls back to `PROCESSLIST_TIME`, which has whole seconds.
     format!(
         "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms,
@@ -70,8 +74,12 @@ fn mysql_query(info: &str, join: &str) -> String {
     )
 }
 
-/// The Performance Schema, which is switched off by default, has everything except the text of a prepared statement.
-/// The plugin has the holders only. The process list then has the waiters, but not the locks that they wait for.
+/// Lists the locks on MariaDB, from the Performance Schema if possible, and otherwise from the `metadata_lock_info`
+/// plugin.
+///
+/// The Performance Schema is switched off by default. It has everything that we need except the text of a prepared
+/// statement, which we take from the process list. The plugin lists only holders. With the plugin, the waiters come
+/// from the process list, which doesn't say which lock they are waiting for.
 async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const FROM_PERFORMANCE_SCHEMA: &str = "
         SELECT l.OBJECT_NAME AS name, l.LOCK_STATUS = 'GRANTED' AS holds, NULL AS held_ms, p.ID AS connection_id,
@@ -82,8 +90,8 @@ async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
         WHERE l.OBJECT_TYPE = 'USER LEVEL LOCK'
         ORDER BY p.TIME_MS DESC";
 
-    // Without the privilege, the process list returns no error, but only this account's own sessions. This query
-    // returns an error.
+    // Without the `PROCESS` privilege, the process list silently omits the sessions of other accounts. So first test
+    // for the privilege by querying `INNODB_TRX`, which returns an error if the privilege is missing.
     query_privileged::<D, C, Count>(
         conn,
         Privilege::Process,
@@ -103,7 +111,8 @@ async fn lock_rows_on_mariadb<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockR
 async fn lock_rows_from_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<LockRow>, OperatorError> {
     const UNKNOWN_TABLE: i32 = 1109;
 
-    // Only some versions have the time. (The manual mentions it for none.)
+    // Only some versions of the plugin have the column `LOCK_TIME_MS`, and the manual doesn't mention it. If the column
+    // is missing, repeat the query without it.
     let with_time = query_rows::<D, C, _>(conn, &plugin_query("CAST(l.LOCK_TIME_MS AS SIGNED)")).await;
     let response = match with_time {
         Err(Failed { number: Some(UNKNOWN_COLUMN), .. }) => query_rows::<D, C, _>(conn, &plugin_query("NULL")).await,
@@ -119,7 +128,8 @@ async fn lock_rows_from_plugin<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Lock
     }
 }
 
-/// `held_ms` is the expression for the time that a lock has been held.
+/// Builds the query that lists locks with MariaDB's `metadata_lock_info` plugin. `held_ms` is the SQL expression for
+/// the time that a lock has been held.
 fn plugin_query(held_ms: &str) -> String {
     format!(
         "SELECT l.TABLE_SCHEMA AS name, TRUE AS holds, {held_ms} AS held_ms, l.THREAD_ID AS connection_id,
@@ -148,7 +158,8 @@ struct Setting {
     is_on: bool,
 }
 
-/// Whether the Performance Schema lists named locks.
+/// Checks that the Performance Schema is set up to list named locks. Returns [`OperatorError::ListUnavailable`] with a
+/// remedy if a required setting is off.
 async fn check_instrumentation<D: Driver<C>, C>(conn: &mut C) -> Result<(), OperatorError> {
     const QUERY: &str = "
         SELECT 'performance_schema' AS name, @@performance_schema = 1 AS is_on
@@ -158,7 +169,8 @@ async fn check_instrumentation<D: Driver<C>, C>(conn: &mut C) -> Result<(), Oper
         SELECT NAME, ENABLED = 'YES' FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/metadata/sql/mdl'";
 
     let settings = query_privileged::<D, C, Setting>(conn, Privilege::PerformanceSchema, QUERY).await?;
-    // Without the Performance Schema, its tables are empty.
+    // If the Performance Schema is off, its setup tables are empty and their settings can't be found. So the
+    // `performance_schema` setting must be checked first.
     let off = |name: &str| {
         let setting = settings.iter().find(|setting| setting.name == name);
         setting.map(|setting| !setting.is_on).ok_or(Error::NotFound)
