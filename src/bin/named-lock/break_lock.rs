@@ -10,42 +10,42 @@ use diesel_named_lock::{
 use crate::{
     exit_status,
     failure::Failure,
-    free::free,
-    options::Break,
+    free::describe_free_lock,
+    options::BreakOptions,
     output::{one_line, print},
 };
 
-pub async fn break_lock(options: &Break) -> Result<u8, Failure> {
+pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
     if !options.yes && !io::stdin().is_terminal() {
         return Err(Failure::usage("confirmation needs a terminal: run `break` with --yes"));
     }
     let name = &options.name;
     let address = options.server.address()?;
     let mut conn = address.connect().await?;
-    let Some(found) = holder(&mut conn, name).await.map_err(Failure::unavailable)? else {
-        return nothing_done(&free(&mut conn, name).await?);
+    let Some(session) = holder(&mut conn, name).await.map_err(Failure::unavailable)? else {
+        return nothing_done(&describe_free_lock(&mut conn, name).await?);
     };
     if !options.yes {
-        if !agrees(&found)? {
+        if !ask_confirmation(&session)? {
             return nothing_done("nothing was done");
         }
         // The confirmation may have taken longer than a session may be idle.
         conn = address.connect().await?;
     }
     // Nobody else: the lock may have passed on.
-    if !kill_holder(&mut conn, name, found.connection_id).await.map_err(Failure::unavailable)? {
-        return nothing_done(&format!("connection {} no longer holds `{name}`", found.connection_id));
+    if !kill_holder(&mut conn, name, session.connection_id).await.map_err(Failure::unavailable)? {
+        return nothing_done(&format!("connection {} no longer holds `{name}`", session.connection_id));
     }
-    print(format!("killed {}\n", one_line(&found.to_string())))?;
+    print(format!("killed {}\n", one_line(&session.to_string())))?;
     Ok(exit_status::OK)
 }
 
 fn nothing_done(why: &str) -> Result<u8, Failure> {
     print(format!("{}\n", one_line(why)))?;
-    Ok(exit_status::NO)
+    Ok(exit_status::NEGATIVE_RESULT)
 }
 
-fn agrees(holder: &SessionInfo) -> Result<bool, Failure> {
+fn ask_confirmation(holder: &SessionInfo) -> Result<bool, Failure> {
     let holder = one_line(&holder.to_string());
     let mut terminal = io::stderr();
     let mut response = String::new();

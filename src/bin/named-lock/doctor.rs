@@ -7,11 +7,11 @@ use crate::{
     exit_status,
     failure::Failure,
     json,
-    options::Doctor,
+    options::DoctorOptions,
     output::{one_line, print},
 };
 
-pub async fn doctor(options: &Doctor) -> Result<u8, Failure> {
+pub async fn doctor(options: &DoctorOptions) -> Result<u8, Failure> {
     match examine(options).await {
         Ok(status) => Ok(status),
         Err(failure) => {
@@ -26,7 +26,7 @@ pub async fn doctor(options: &Doctor) -> Result<u8, Failure> {
     }
 }
 
-async fn examine(options: &Doctor) -> Result<u8, Failure> {
+async fn examine(options: &DoctorOptions) -> Result<u8, Failure> {
     let mut conn = options.server.address()?.connect().await?;
     let report = server_report(&mut conn).await.map_err(Failure::unavailable)?;
     let list_error = named_locks(&mut conn).await.err().map(|error| error.to_string());

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
-use crate::{exit_status, output::complain};
+use crate::{exit_status, output::print_stderr};
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
@@ -39,7 +39,7 @@ impl Failure {
 
     /// Prints the message, and returns the exit status.
     pub fn report(self) -> u8 {
-        complain(self.text);
+        print_stderr(self.text);
         self.status
     }
 }

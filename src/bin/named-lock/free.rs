@@ -12,12 +12,15 @@ use diesel_named_lock::{
 use crate::failure::Failure;
 
 /// The permits of this name, or its shared lock, may be held nevertheless: each has a name of its own.
-pub async fn free(conn: &mut AsyncMysqlConnection, name: &LockName) -> Result<String, Failure> {
-    let of = [":permit", ":shared"].iter().find_map(|kind| name.as_str().strip_suffix(kind)).unwrap_or(name.as_str());
-    let permits = Permits::new(of, Permits::MAX_COUNT).map(|permits| permits.permit());
-    let shared = SharedLock::new(of).map(|lock| lock.shared());
+pub async fn describe_free_lock(conn: &mut AsyncMysqlConnection, name: &LockName) -> Result<String, Failure> {
+    let base_name =
+        [":permit", ":shared"].iter().find_map(|kind| name.as_str().strip_suffix(kind)).unwrap_or(name.as_str());
+    let permits = Permits::new(base_name, Permits::MAX_COUNT).map(|permits| permits.permit());
+    let shared = SharedLock::new(base_name).map(|lock| lock.shared());
     let mut text = format!("`{name}` is free");
-    for (what, lock) in [(format!("permits of `{of}` are"), permits), (format!("the shared lock `{of}` is"), shared)] {
+    for (what, lock) in
+        [(format!("permits of `{base_name}` are"), permits), (format!("the shared lock `{base_name}` is"), shared)]
+    {
         // The name of a plain lock may be too long for these.
         let Ok(lock) = lock else { continue };
         let holders = operator::holders(conn, &lock).await.map_err(Failure::unavailable)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{LockName, nonblocking::NamedLock};
 
-use crate::{exit_status, failure::Failure, options::Init, output::print, server::Address};
+use crate::{exit_status, failure::Failure, options::InitOptions, output::print, server::Address};
 
 const FENCE: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 const FENCE_UPGRADE: &str =
@@ -17,7 +17,7 @@ const JOBS_UPGRADE: &str =
 const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
-pub async fn init(options: &Init) -> Result<u8, Failure> {
+pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
     let all = !options.fence && !options.jobs;
     let tables =
         [(options.fence, FENCE), (options.jobs, JOBS), (options.fence, FENCE_UPGRADE), (options.jobs, JOBS_UPGRADE)];

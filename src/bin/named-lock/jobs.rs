@@ -12,25 +12,25 @@ use serde_json::{Value, json};
 use crate::{
     exit_status,
     failure::Failure,
-    options::Jobs,
+    options::JobsOptions,
     output::{one_line, print},
-    server::{Server, in_time},
+    server::{ServerOptions, with_response_limit},
     table::table,
 };
 
 /// `run` records a failure as this text and a number.
-pub const EXIT_STATUS: &str = "exit status ";
+pub const EXIT_STATUS_PREFIX: &str = "exit status ";
 
 const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
 
-pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
+pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     if let (Some(name), Some(limit)) = (&options.name, options.success_within) {
         let checked = check(&options.server, name, limit).await;
         let (status, text) = checked.unwrap_or_else(|failure| (exit_status::UNKNOWN, format!("UNKNOWN: {failure}")));
         return print(format!("{}\n", one_line(&text))).map(|()| status);
     }
     let mut conn = options.server.address()?.connect().await?;
-    let mut entries = in_time(read_ledger(&mut conn)).await?.map_err(|error| match error {
+    let mut entries = with_response_limit(read_ledger(&mut conn)).await?.map_err(|error| match error {
         LedgerError::NoTable { .. } => Failure::no_table("`jobs`", "named_lock_ledger"),
         error => Failure::unavailable(error),
     })?;
@@ -44,11 +44,11 @@ pub async fn jobs(options: &Jobs) -> Result<u8, Failure> {
 }
 
 /// Returns the exit status and the line for a monitor.
-async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
+async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
-    let last = in_time(job.status(&mut conn)).await??;
-    let now = in_time(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
+    let last = with_response_limit(job.status(&mut conn)).await??;
+    let now = with_response_limit(server_time(&mut conn)).await?.map_err(Failure::unavailable)?;
     let (is_recent, success) = match last.as_ref().and_then(|last| Some((last.last_success?, last.failures))) {
         Some((success, failures)) => {
             let age = now.duration_since(success).unwrap_or_default();
@@ -58,7 +58,7 @@ async fn check(server: &Server, name: &LockName, limit: Duration) -> Result<(u8,
         None => (false, "has no recorded success".to_owned()),
     };
     let run = if last.is_some_and(|last| last.given_up) { "; its last run was given up" } else { "" };
-    let keys = match &in_time(job.given_up_keys(&mut conn)).await??[..] {
+    let keys = match &with_response_limit(job.given_up_keys(&mut conn)).await??[..] {
         [] => String::new(),
         [key] => format!("; key {key:?} was given up"),
         [key, more @ ..] => format!("; key {key:?} and {} more were given up", more.len()),
@@ -82,20 +82,20 @@ fn describe(state: &JobState) -> (&'static str, Option<SystemTime>, Option<&str>
 fn to_json(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> Value {
     let (state, ended, error) = describe(&status.state);
     let exit_status =
-        error.map_or(ended.map(|_| exit_status::OK), |error| error.strip_prefix(EXIT_STATUS)?.parse().ok());
+        error.map_or(ended.map(|_| exit_status::OK), |error| error.strip_prefix(EXIT_STATUS_PREFIX)?.parse().ok());
     json!({
         "job": job,
         "key": key,
         "runs": status.runs,
         "state": state,
-        "started": time(status.started),
-        "ended": ended.map(time),
+        "started": format_time(status.started),
+        "ended": ended.map(format_time),
         "error": error,
         "exit_status": exit_status,
         "host": status.host,
         "process_id": status.process_id,
         "connection_id": status.connection_id.get(),
-        "last_success": status.last_success.map(time),
+        "last_success": status.last_success.map(format_time),
         "failures": status.failures,
         "given_up": status.given_up,
     })
@@ -108,15 +108,15 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
         job.clone(),
         key.clone().unwrap_or_default(),
         status.runs.to_string(),
-        time(status.started),
-        ended.map_or_else(String::new, |ended| took(status.started, ended)),
+        format_time(status.started),
+        ended.map_or_else(String::new, |ended| format_run_time(status.started, ended)),
         format!("process {} on {}, connection {}", status.process_id, status.host, status.connection_id),
         error.map_or_else(|| state.to_owned(), |error| format!("{state}: {}", one_line(error))) + given_up,
     ]
 }
 
 /// Somebody may have written an old time to make the job due.
-fn time(started: SystemTime) -> String {
+fn format_time(started: SystemTime) -> String {
     match started < SystemTime::UNIX_EPOCH {
         true => "before 1970".to_owned(),
         false => humantime::format_rfc3339_seconds(started).to_string(),
@@ -124,6 +124,6 @@ fn time(started: SystemTime) -> String {
 }
 
 /// A clock that was set back makes it nothing.
-fn took(started: SystemTime, ended: SystemTime) -> String {
+fn format_run_time(started: SystemTime, ended: SystemTime) -> String {
     format!("{:.1}s", ended.duration_since(started).unwrap_or_default().as_secs_f64())
 }

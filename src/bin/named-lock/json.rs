@@ -8,8 +8,8 @@ use diesel_named_lock::{
 };
 use serde_json::{Value, json};
 
-pub fn locks(seen: &GroupedLocks) -> Value {
-    let locks = seen.locks.iter().map(|lock| {
+pub fn locks(listing: &GroupedLocks) -> Value {
+    let locks = listing.locks.iter().map(|lock| {
         json!({
             "name": lock.name,
             "holder": lock.holder.as_ref().map(session),
@@ -19,8 +19,8 @@ pub fn locks(seen: &GroupedLocks) -> Value {
     });
     json!({
         "locks": locks.collect::<Vec<_>>(),
-        "families": seen.families.iter().map(family).collect::<Vec<_>>(),
-        "unassigned_waiters": seen.unassigned_waiters.iter().map(session).collect::<Vec<_>>(),
+        "families": listing.families.iter().map(family).collect::<Vec<_>>(),
+        "unassigned_waiters": listing.unassigned_waiters.iter().map(session).collect::<Vec<_>>(),
     })
 }
 

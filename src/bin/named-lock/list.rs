@@ -6,18 +6,18 @@ use crate::{
     exit_status,
     failure::Failure,
     json,
-    lock_rows::{HEADER, contended_first, merged, rows},
-    options::List,
+    lock_rows::{HEADER, merge_exclusive_runs, rows, sort_by_contention},
+    options::ListOptions,
     output::print,
     table::table,
 };
 
-pub async fn list(options: &List) -> Result<u8, Failure> {
+pub async fn list(options: &ListOptions) -> Result<u8, Failure> {
     let mut conn = options.server.address()?.connect().await?;
-    let mut seen = named_locks(&mut conn).await.map_err(Failure::unavailable)?.grouped();
-    contended_first(&mut seen);
-    match (options.json, rows(&merged(seen.clone()))) {
-        (true, _) => print(format!("{:#}\n", json::locks(&seen)))?,
+    let mut listing = named_locks(&mut conn).await.map_err(Failure::unavailable)?.grouped();
+    sort_by_contention(&mut listing);
+    match (options.json, rows(&merge_exclusive_runs(listing.clone()))) {
+        (true, _) => print(format!("{:#}\n", json::locks(&listing)))?,
         (false, rows) if rows.is_empty() => print("no named lock is held\n")?,
         (false, rows) => print(table(HEADER, &rows))?,
     }

@@ -7,102 +7,103 @@ use diesel_named_lock::{
     operator::{FamilyHolder, FamilyKind, GroupedLocks, LockFamily, LockState},
 };
 
-use crate::output::{one_line, shown};
+use crate::output::{escape_control_chars, one_line};
 
 pub const HEADER: [&str; 7] = ["LOCK", "", "CONN", "USER", "HOST", "FOR", "STATEMENT"];
 
-const HOLDING: [&str; 3] = ["holds", "shares", "exclusive"];
+const HOLDER_ROLES: [&str; 3] = ["holds", "shares", "exclusive"];
 
 const MAX_STATEMENT_CHARS: usize = 80;
 
 type Row = [String; 7];
 
-pub fn contended_first(seen: &mut GroupedLocks) {
+pub fn sort_by_contention(listing: &mut GroupedLocks) {
     // Stable, so by name among those with as many waiters.
-    seen.locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
-    seen.families.sort_by_key(|family| Reverse(waiting(family)));
+    listing.locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
+    listing.families.sort_by_key(|family| Reverse(waiter_count(family)));
 }
 
 /// How many sessions wait.
-pub fn waiting(family: &LockFamily) -> usize {
+pub fn waiter_count(family: &LockFamily) -> usize {
     family.waiters.len() + usize::from(family.first_in_line.is_some())
 }
 
 /// A row for each holder, with those who wait for its lock below.
-pub fn rows(seen: &GroupedLocks) -> Vec<Row> {
-    let locks = seen.locks.iter().map(|lock| (Reverse(lock.waiters.len()), of_lock(lock)));
-    let families = seen.families.iter().map(|family| (Reverse(waiting(family)), of_family(family)));
+pub fn rows(listing: &GroupedLocks) -> Vec<Row> {
+    let locks = listing.locks.iter().map(|lock| (Reverse(lock.waiters.len()), plain_lock_rows(lock)));
+    let families = listing.families.iter().map(|family| (Reverse(waiter_count(family)), family_rows(family)));
     let mut all: Vec<_> = locks.chain(families).collect();
     // The rows of a lock begin with its name.
     all.sort();
     let rows = all.into_iter().flat_map(|(_, rows)| rows);
-    rows.chain(seen.unassigned_waiters.iter().map(|waiter| row("?", "waits", waiter, None))).collect()
+    rows.chain(listing.unassigned_waiters.iter().map(|waiter| row("?", "waits", waiter, None))).collect()
 }
 
 /// Shows the two locks of an exclusive `run`, the plain one and the shared one of the same name, as one.
-pub fn merged(mut seen: GroupedLocks) -> GroupedLocks {
-    seen.families.retain_mut(|family| {
+pub fn merge_exclusive_runs(mut listing: GroupedLocks) -> GroupedLocks {
+    listing.families.retain_mut(|family| {
         let Some(exclusive) = family.holders.iter().find(|holder| holder.is_exclusive) else { return true };
         let is_same = |holder: &SessionInfo| holder.connection_id == exclusive.session.connection_id;
         let is_plain =
             |lock: &&mut LockState| lock.name == family.name.as_str() && lock.holder.as_ref().is_some_and(is_same);
-        let Some(plain) = seen.locks.iter_mut().find(is_plain) else { return true };
+        let Some(plain) = listing.locks.iter_mut().find(is_plain) else { return true };
         plain.waiters.append(&mut family.waiters);
         false
     });
-    seen
+    listing
 }
 
-pub fn is_of_holder(row: &Row) -> bool {
-    HOLDING.contains(&&*row[1])
+pub fn is_holder_row(row: &Row) -> bool {
+    HOLDER_ROLES.contains(&&*row[1])
 }
 
-fn of_lock(lock: &LockState) -> Vec<Row> {
-    let name = shown(&lock.name);
-    let of_holder = match &lock.holder {
+fn plain_lock_rows(lock: &LockState) -> Vec<Row> {
+    let name = escape_control_chars(&lock.name);
+    let holder_row = match &lock.holder {
         Some(holder) => row(&name, "holds", holder, lock.held_for),
-        None => between_two_holders(&name),
+        None => free_row(&name),
     };
-    std::iter::once(of_holder).chain(of_waiters(&lock.waiters)).collect()
+    std::iter::once(holder_row).chain(waiter_rows(&lock.waiters)).collect()
 }
 
 /// Each holder has the name of a lock that it holds, for `break`.
-fn of_family(family: &LockFamily) -> Vec<Row> {
-    let of_holders = family.holders.iter().map(|holder| match (family.kind, holder.is_exclusive) {
-        (_, true) => held(holder, "exclusive", 0),
-        (FamilyKind::Shared, false) => held(holder, "shares", holder.numbers.len() - 1),
-        _ => held(holder, "holds", holder.numbers.len() - 1),
+fn family_rows(family: &LockFamily) -> Vec<Row> {
+    let holder_rows = family.holders.iter().map(|holder| match (family.kind, holder.is_exclusive) {
+        (_, true) => family_holder_row(holder, "exclusive", 0),
+        (FamilyKind::Shared, false) => family_holder_row(holder, "shares", holder.numbers.len() - 1),
+        _ => family_holder_row(holder, "holds", holder.numbers.len() - 1),
     });
-    let of_first = family.first_in_line.iter().map(|first| held(first, "first", first.numbers.len()));
-    let mut rows: Vec<_> = of_holders.chain(of_first).collect();
+    let first_in_line_row =
+        family.first_in_line.iter().map(|first| family_holder_row(first, "first", first.numbers.len()));
+    let mut rows: Vec<_> = holder_rows.chain(first_in_line_row).collect();
     if rows.is_empty() {
-        rows.push(between_two_holders(&shown(family.name.as_str())));
+        rows.push(free_row(&escape_control_chars(family.name.as_str())));
     }
-    rows.extend(of_waiters(&family.waiters));
+    rows.extend(waiter_rows(&family.waiters));
     rows
 }
 
-/// `others`: how many locks it holds besides the one that is named.
-fn held(holder: &FamilyHolder, does: &str, others: usize) -> Row {
-    let name = shown(holder.lock.as_str());
-    let name = if others > 0 { format!("{name} +{others}") } else { name };
-    row(&name, does, &holder.session, holder.held_for)
+/// `other_locks`: how many locks it holds besides the one that is named.
+fn family_holder_row(holder: &FamilyHolder, role: &str, other_locks: usize) -> Row {
+    let name = escape_control_chars(holder.lock.as_str());
+    let name = if other_locks > 0 { format!("{name} +{other_locks}") } else { name };
+    row(&name, role, &holder.session, holder.held_for)
 }
 
-fn between_two_holders(name: &str) -> Row {
+fn free_row(name: &str) -> Row {
     [name, "free", "", "", "", "", "between two holders"].map(str::to_owned)
 }
 
-fn of_waiters(waiters: &[SessionInfo]) -> impl Iterator<Item = Row> {
+fn waiter_rows(waiters: &[SessionInfo]) -> impl Iterator<Item = Row> {
     waiters.iter().map(|waiter| row("", "waits", waiter, None))
 }
 
 /// `held_for` is empty unless the server reports it. The age of the session's state is no substitute, because each ping
 /// resets it.
-fn row(lock: &str, does: &str, session: &SessionInfo, held_for: Option<Duration>) -> Row {
+fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>) -> Row {
     [
         lock.to_owned(),
-        does.to_owned(),
+        role.to_owned(),
         session.connection_id.to_string(),
         session.user.clone().unwrap_or_default(),
         session.host.clone().unwrap_or_default(),

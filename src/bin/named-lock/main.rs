@@ -33,32 +33,32 @@ mod table;
 mod top;
 mod values;
 
-const HIDDEN: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
+const HIDDEN_ARGUMENT_ERROR: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
     let tool = match NamedLockTool::from_command_line() {
         Ok(tool) => tool,
-        Err(error) => return usage(&error).into(),
+        Err(error) => return report_parse_error(&error).into(),
     };
-    act(&tool.action).unwrap_or_else(Failure::report).into()
+    dispatch(&tool.action).unwrap_or_else(Failure::report).into()
 }
 
 /// `--help` and `--version` come here, too.
-fn usage(error: &clap::Error) -> u8 {
-    if error.use_stderr() && output::may_have_password(&error.to_string()) {
-        output::complain(HIDDEN);
+fn report_parse_error(error: &clap::Error) -> u8 {
+    if error.use_stderr() && output::may_contain_password(&error.to_string()) {
+        output::print_stderr(HIDDEN_ARGUMENT_ERROR);
     } else {
         // To a pipe that is closed, there is nothing to say.
         let _ = error.print();
     }
     match error.use_stderr() {
         false => exit_status::OK,
-        true if is_for_monitor() => exit_status::UNKNOWN,
+        true if is_monitoring_check() => exit_status::UNKNOWN,
         true => exit_status::USAGE,
     }
 }
 
-fn is_for_monitor() -> bool {
+fn is_monitoring_check() -> bool {
     let mut arguments = std::env::args_os().skip(1);
     let action = arguments.next().unwrap_or_default();
     action == "doctor"
@@ -66,7 +66,7 @@ fn is_for_monitor() -> bool {
 }
 
 /// The exit status, once it is done.
-fn act(action: &Action) -> Result<u8, Failure> {
+fn dispatch(action: &Action) -> Result<u8, Failure> {
     match action {
         Action::Run(options) => run::launch(|| on_runtime(run::run(options))),
         Action::List(options) => on_runtime(list::list(options)),

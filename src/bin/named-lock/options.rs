@@ -9,8 +9,8 @@ use diesel_named_lock::LockName;
 use crate::{
     exit_status,
     failure::Failure,
-    run::Run,
-    server::{Credentials, Node, Server, nodes},
+    run::RunOptions,
+    server::{Credentials, Node, ServerOptions, nodes},
     values::{positional_name, positive_duration},
 };
 
@@ -19,7 +19,7 @@ use crate::{
 /// A named lock is the server's own (GET_LOCK): of all programs that acquire the same name on one server, from any
 /// host, one holds it at a time.
 #[derive(Parser)]
-#[command(name = "named-lock", version, max_term_width = 100, after_help = exit_status::OF_TOOL)]
+#[command(name = "named-lock", version, max_term_width = 100, after_help = exit_status::PROGRAM_HELP)]
 pub struct NamedLockTool {
     #[command(subcommand)]
     pub action: Action,
@@ -37,18 +37,18 @@ impl NamedLockTool {
 
 #[derive(Subcommand)]
 pub enum Action {
-    Run(Box<Run>),
-    List(List),
+    Run(Box<RunOptions>),
+    List(ListOptions),
     /// Shows who holds which lock and who waits, like top(1): contended locks first, refreshed every second
     ///
     /// Arrow keys, Page Up, Page Down, Home and End scroll. q, Esc or Ctrl-C quits.
-    Top(Server),
-    Doctor(Doctor),
-    Break(Break),
-    Holder(Holder),
-    Quorum(Quorum),
-    Jobs(Jobs),
-    Init(Init),
+    Top(ServerOptions),
+    Doctor(DoctorOptions),
+    Break(BreakOptions),
+    Holder(HolderOptions),
+    Quorum(QuorumOptions),
+    Jobs(JobsOptions),
+    Init(InitOptions),
     /// Prints a manual page: `named-lock man run | man -l -`
     Man {
         /// The subcommand to describe [default: named-lock itself]
@@ -66,13 +66,13 @@ pub enum Action {
 /// "first" is the next to get what it waits for, and the others wait behind it. "+2" is for two more permits of the
 /// same session.
 #[derive(Args)]
-pub struct List {
+pub struct ListOptions {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 /// Checks whether named locks are safe on this server: whether it is a replica, a node of a cluster, behind a proxy,
@@ -80,14 +80,14 @@ pub struct List {
 ///
 /// It changes nothing on the server. Use it as the check of a monitor, or as a step of a deployment.
 #[derive(Args)]
-#[command(after_help = exit_status::OF_DOCTOR)]
-pub struct Doctor {
+#[command(after_help = exit_status::DOCTOR_HELP)]
+pub struct DoctorOptions {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 /// Kills the session that holds a lock. Dangerous: its program keeps running, and may overlap with the next holder
@@ -99,8 +99,8 @@ pub struct Doctor {
 /// Each permit has a name of its own. To kill the holder of one permit, or one that shares a lock, or holds it
 /// exclusively, give the name that `list` prints for it.
 #[derive(Args)]
-#[command(after_help = exit_status::OF_BREAK)]
-pub struct Break {
+#[command(after_help = exit_status::BREAK_HELP)]
+pub struct BreakOptions {
     /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
     #[arg(value_parser = positional_name)]
     pub name: LockName,
@@ -110,7 +110,7 @@ pub struct Break {
     pub yes: bool,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 /// Prints which session holds a lock at this moment
@@ -118,14 +118,14 @@ pub struct Break {
 /// Each permit has a name of its own, and so has each place in a lock that is shared: give the name that `list` prints
 /// for it.
 #[derive(Args)]
-#[command(after_help = exit_status::OF_HOLDER)]
-pub struct Holder {
+#[command(after_help = exit_status::HOLDER_HELP)]
+pub struct HolderOptions {
     /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 /// Prints which session holds a lock on each node of a quorum, and whether a majority is held
@@ -133,8 +133,8 @@ pub struct Holder {
 /// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. One section has different
 /// connection ids on different nodes.
 #[derive(Args)]
-#[command(after_help = exit_status::OF_QUORUM)]
-pub struct Quorum {
+#[command(after_help = exit_status::QUORUM_HELP)]
+pub struct QuorumOptions {
     /// The lock
     #[arg(value_parser = positional_name)]
     pub name: LockName,
@@ -154,7 +154,7 @@ pub struct Quorum {
     credentials: Credentials,
 }
 
-impl Quorum {
+impl QuorumOptions {
     pub fn nodes(&self) -> Result<Vec<Node>, Failure> {
         nodes(&self.nodes, &self.credentials)
     }
@@ -162,8 +162,8 @@ impl Quorum {
 
 /// Lists the last run of each singleton job, and of each of its keys, from the ledger in the URL's database
 #[derive(Args)]
-#[command(after_help = exit_status::OF_JOBS)]
-pub struct Jobs {
+#[command(after_help = exit_status::JOBS_HELP)]
+pub struct JobsOptions {
     /// Only this job
     #[arg(value_parser = positional_name)]
     pub name: Option<LockName>,
@@ -178,7 +178,7 @@ pub struct Jobs {
     pub success_within: Option<Duration>,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 /// Prints or applies the SQL that creates and upgrades the tables of fencing tokens and of singleton jobs
@@ -186,7 +186,7 @@ pub struct Jobs {
 /// It covers both tables unless you name one, and is safe to repeat. Applications that run
 /// `diesel_named_lock::migration::MIGRATIONS` don't need it.
 #[derive(Args)]
-pub struct Init {
+pub struct InitOptions {
     /// Execute the SQL in the URL's database instead of printing it. Waits up to 5 minutes for an application that is
     /// migrating
     #[arg(long)]
@@ -201,5 +201,5 @@ pub struct Init {
     pub jobs: bool,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }

@@ -11,7 +11,7 @@ use diesel_named_lock::{
 use crate::{
     exit_status,
     failure::Failure,
-    options::Quorum,
+    options::QuorumOptions,
     output::{one_line, print},
     server::Address,
     table::table,
@@ -24,14 +24,14 @@ enum NodeLock {
     Unknown(String),
 }
 
-pub async fn quorum(options: &Quorum) -> Result<u8, Failure> {
+pub async fn quorum(options: &QuorumOptions) -> Result<u8, Failure> {
     let nodes = options.nodes()?;
     let queries: Vec<_> =
         nodes.iter().map(|node| tokio::spawn(query_node(options.name.clone(), node.address.clone()))).collect();
     let (mut states, mut conns) = (Vec::new(), Vec::new());
     for (node, query) in nodes.iter().zip(queries) {
-        let (conn, response) = query.await.unwrap_or_else(|error| (None, NodeLock::Unknown(error.to_string())));
-        states.push(response);
+        let (conn, state) = query.await.unwrap_or_else(|error| (None, NodeLock::Unknown(error.to_string())));
+        states.push(state);
         conns.extend(conn.map(|conn| (&*node.name, conn)));
     }
     refuse_same_server(conns).await?;
@@ -41,10 +41,10 @@ pub async fn quorum(options: &Quorum) -> Result<u8, Failure> {
             NodeLock::Free => "free".to_owned(),
             NodeLock::Unknown(why) => why.clone(),
         };
-        [node.name.clone(), node.address.shown.clone(), one_line(&text)]
+        [node.name.clone(), node.address.display_name.clone(), one_line(&text)]
     });
     print(table(["NODE", "SERVER", "LOCK"], &rows.collect::<Vec<_>>()))?;
-    judge(options, &states)
+    report_majority(options, &states)
 }
 
 async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConnection>, NodeLock) {
@@ -63,9 +63,9 @@ async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConne
 /// by the other. One that does not respond any more is not queried again: it has already reported who holds the lock.
 async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Result<(), Failure> {
     // No other run has these names.
-    let run = RandomState::new().build_hasher().finish();
+    let nonce = RandomState::new().build_hasher().finish();
     while let Some((last, mut conn)) = conns.pop() {
-        let name = LockName::hashed(&format!("named-lock:quorum:{run}:{last}"));
+        let name = LockName::hashed(&format!("named-lock:quorum:{nonce}:{last}"));
         let same = conn.try_with_named_lock(&name, async |_| {
             for (node, other) in &mut conns {
                 if let Ok(Some(_)) = operator::holder(other, &name).await {
@@ -81,7 +81,7 @@ async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Res
     Ok(())
 }
 
-fn judge(options: &Quorum, states: &[NodeLock]) -> Result<u8, Failure> {
+fn report_majority(options: &QuorumOptions, states: &[NodeLock]) -> Result<u8, Failure> {
     let (all, majority) = (states.len(), states.len() / 2 + 1);
     let held = states.iter().filter(|state| matches!(state, NodeLock::HeldBy(_))).count();
     let free = states.iter().filter(|state| matches!(state, NodeLock::Free)).count();
@@ -99,7 +99,7 @@ fn judge(options: &Quorum, states: &[NodeLock]) -> Result<u8, Failure> {
                 "`{name}` is held on {held} of {all} nodes, no majority; a section may wait until it is free there\n"
             ),
         })?;
-        return Ok(exit_status::NO);
+        return Ok(exit_status::NEGATIVE_RESULT);
     }
     let text = format!("`{name}`: too few nodes have responded to tell whether a majority of {all} holds it");
     Err(Failure::unavailable(text))

@@ -18,18 +18,18 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{
     command::{self, Variables},
-    heartbeat::{Heartbeat, Ran},
+    heartbeat::{CommandOutcome, Heartbeat},
     job,
-    options::Run,
+    options::RunOptions,
     sql, waiting,
     watchdog::{Phase, Watchdog},
 };
 use crate::{
     exit_status,
     failure::Failure,
-    jobs::EXIT_STATUS,
-    output::complain,
-    server::{Address, RESPONSE_LIMIT, in_time},
+    jobs::EXIT_STATUS_PREFIX,
+    output::print_stderr,
+    server::{Address, RESPONSE_LIMIT, with_response_limit},
 };
 
 /// Ten years. The library's endless wait queues again every 30 seconds, which would reorder the runs.
@@ -56,21 +56,22 @@ pub enum NotRun {
 pub struct Wait {
     pub start: Instant,
     /// Whether the last attempt lost its connection after a long wait.
-    pub was_cut: bool,
+    pub was_disconnected: bool,
 }
 
 /// Returns the exit status.
 pub async fn attempt(
     mut conn: AsyncMysqlConnection,
-    options: &Run,
+    options: &RunOptions,
     lock: &NamedLock,
     job: Option<&SingletonJob>,
     address: &Address,
     wait: Wait,
 ) -> Result<u8, NotRun> {
     let (phase, phases) = watch::channel(Phase::Waiting);
-    let mut attempt = Attempt { options, address, wait, phase: &phase, progress: JoinSet::new(), ran: None };
-    let prepared = in_time(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
+    let mut attempt =
+        Attempt { options, address, wait, phase: &phase, progress: JoinSet::new(), command_outcome: None };
+    let prepared = with_response_limit(attempt.prepare(&mut conn, lock, job)).await.map_err(NotRun::Disconnected)?;
     let (session, lock) = match prepared {
         Ok(prepared) => prepared,
         Err(failure) => return attempt.conclude(conn, Err(failure)).await,
@@ -98,13 +99,13 @@ pub async fn attempt(
 }
 
 struct Attempt<'a> {
-    options: &'a Run,
+    options: &'a RunOptions,
     address: &'a Address,
     wait: Wait,
     phase: &'a watch::Sender<Phase>,
     /// The task that says who holds the lock.
     progress: JoinSet<()>,
-    ran: Option<Ran>,
+    command_outcome: Option<CommandOutcome>,
 }
 
 impl Attempt<'_> {
@@ -131,12 +132,12 @@ impl Attempt<'_> {
     }
 
     async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
-        let mut guard = match self.timed(lock.clone()).acquire(conn).await {
+        let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await {
             Ok(guard) => guard,
             Err(failed) => return self.conclude(failed.conn, Err(failed.error.into())).await,
         };
         let held = guard.names()[0].clone();
-        let result = self.without_sharers(&mut guard, held).await;
+        let result = self.run_excluding_shared(&mut guard, held).await;
         match guard.release().await {
             Ok(conn) => self.conclude(conn, result).await,
             Err(failed) => self.conclude(failed.conn, Err(failed.error.into())).await,
@@ -150,15 +151,19 @@ impl Attempt<'_> {
         lock: &NamedLock,
     ) -> Result<u8, NotRun> {
         let mut job = job.clone().wait_for_lock(self.time_left()).idle_limit(self.options.idle_limit);
-        if let Some(lock) = self.options.lock_against_sharers() {
+        if let Some(lock) = self.options.lock_against_shared_runs() {
             job = job.also_lock(lock);
         }
         let mut has_command_failed = false;
         let outcome = job.run_with(&mut conn, async |conn, run| {
             self.run(conn, lock.names()[0].clone(), job::variables(Some(&run))).await?;
-            let status = self.ran.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
+            let status = self.command_outcome.as_ref().ok_or_else(|| Failure::disconnected(job.name()))?.exit_status();
             has_command_failed = status != exit_status::OK;
-            if has_command_failed { Err(Failure { status, text: format!("{EXIT_STATUS}{status}") }) } else { Ok(()) }
+            if has_command_failed {
+                Err(Failure { status, text: format!("{EXIT_STATUS_PREFIX}{status}") })
+            } else {
+                Ok(())
+            }
         });
         let result = match outcome.await {
             Ok(JobOutcome::Ran(())) => Ok(()),
@@ -177,11 +182,11 @@ impl Attempt<'_> {
     }
 
     /// Excludes runs with `--shared`, which hold other locks on the server than the one that is `held`.
-    async fn without_sharers(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
+    async fn run_excluding_shared(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
         // Other runs need a section too: only within one does the library let the heartbeat wait as long as the idle
         // limit allows.
-        let lock = self.options.lock_against_sharers().unwrap_or(NamedLock::new(&held)?.reentrant());
-        self.timed(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
+        let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
+        self.with_time_limits(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }
 
     async fn run(
@@ -194,11 +199,11 @@ impl Attempt<'_> {
         let session = sql::session(conn).await.map_err(Failure::unavailable)?;
         self.check_writable(&session)?;
         if session.is_read_only {
-            complain(format!("warning: {}; --require-writable refuses such a server", self.read_only()));
+            print_stderr(format!("warning: {}; --require-writable refuses such a server", self.read_only()));
         }
         if self.options.verbose {
-            complain(format!("getting lock took {:.6} seconds", self.wait.start.elapsed().as_secs_f64()));
-            complain(format!("executing {}", command::name(&self.options.command())));
+            print_stderr(format!("getting lock took {:.6} seconds", self.wait.start.elapsed().as_secs_f64()));
+            print_stderr(format!("executing {}", command::name(&self.options.command())));
         }
         let token = if self.options.fenced { Some(self.token(conn, &held).await?) } else { None };
         variables.push(("NAMED_LOCK_TOKEN", token));
@@ -208,7 +213,7 @@ impl Attempt<'_> {
         }
         let heartbeat =
             Heartbeat { options: self.options, phase: self.phase, name: held, idle_limit: session.idle_limit };
-        self.ran = heartbeat.run(conn, &variables).await;
+        self.command_outcome = heartbeat.run(conn, &variables).await;
         Ok(())
     }
 
@@ -225,8 +230,8 @@ impl Attempt<'_> {
     /// `result` is that of acquiring and releasing.
     async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
         let name = self.options.name();
-        if let Some(ran) = self.ran {
-            return Ok(report(ran, result, name));
+        if let Some(command_outcome) = self.command_outcome {
+            return Ok(report(command_outcome, result, name));
         }
         Err(match result {
             Err(failure) if failure.status == exit_status::NOT_ACQUIRED => match self.options.job.once_for {
@@ -238,7 +243,7 @@ impl Attempt<'_> {
                 NotRun::Disconnected(failure)
             }
             // A server that shuts down fails a query with any of several errors. So the connection is tested instead.
-            Err(failure) => match in_time(sql::session(&mut conn)).await.map_err(NotRun::Disconnected)? {
+            Err(failure) => match with_response_limit(sql::session(&mut conn)).await.map_err(NotRun::Disconnected)? {
                 Ok(session) => {
                     self.check_writable(&session).map_or_else(NotRun::Disconnected, |()| NotRun::Refused(failure))
                 }
@@ -253,29 +258,31 @@ impl Attempt<'_> {
     }
 
     fn read_only(&self) -> Failure {
-        let (server, name) = (&self.address.shown, self.options.name());
+        let (server, name) = (&self.address.display_name, self.options.name());
         Failure::unavailable(format!(
             "the server at {server} is read-only, so its lock `{name}` excludes no run on the primary"
         ))
     }
 
-    fn timed(&self, lock: NamedLock) -> NamedLock {
+    fn with_time_limits(&self, lock: NamedLock) -> NamedLock {
         lock.timeout(self.time_left()).idle_limit(self.options.idle_limit)
     }
 
     fn time_left(&self) -> Duration {
         // After a cut, the library's endless wait is better, because it keeps the connection from being idle.
-        let endless = if self.wait.was_cut { Duration::MAX } else { ENDLESS };
+        let endless = if self.wait.was_disconnected { Duration::MAX } else { ENDLESS };
         self.options.time_left(self.wait.start).map_or(endless, |left| left.min(ENDLESS))
     }
 }
 
 /// Reports whatever went wrong after the command was started, and returns the exit status.
-fn report(ran: Ran, released: Result<(), Failure>, name: &LockName) -> u8 {
-    let status = ran.status.unwrap_or_else(Failure::report);
+fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: &LockName) -> u8 {
+    let status = command_outcome.status.unwrap_or_else(Failure::report);
     match released {
-        Ok(()) if !ran.is_lost => status,
-        Err(failure) if !ran.is_lost && failure.status != exit_status::LOST => report_loss(&failure.text, status),
+        Ok(()) if !command_outcome.is_lost => status,
+        Err(failure) if !command_outcome.is_lost && failure.status != exit_status::LOST => {
+            report_loss(&failure.text, status)
+        }
         // The library's text may name a slot of the shared lock, or a hash.
         _ => report_loss(
             &format!("named lock `{name}` was lost: the command has run, but another one may have overlapped with it"),
@@ -285,6 +292,6 @@ fn report(ran: Ran, released: Result<(), Failure>, name: &LockName) -> u8 {
 }
 
 fn report_loss(text: &str, status: u8) -> u8 {
-    complain(format!("{text} (it ended with status {status})"));
+    print_stderr(format!("{text} (it ended with status {status})"));
     exit_status::LOST
 }

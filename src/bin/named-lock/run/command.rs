@@ -9,7 +9,7 @@ use std::{
 use rustix::{io::Errno, process::Pid};
 
 use super::launcher::{LAUNCHER, spawn_and_detach};
-use crate::{exit_status, failure::Failure, output::may_have_password};
+use crate::{exit_status, failure::Failure, output::may_contain_password};
 
 pub const SHELL: &str = "/bin/sh";
 
@@ -35,7 +35,7 @@ pub fn start(words: &[OsString], variables: &Variables) -> Result<Pid, Failure> 
 /// Returns the program's name for a message.
 pub fn name(words: &[OsString]) -> String {
     let name = words[0].to_string_lossy();
-    if may_have_password(&name) { "the command".to_owned() } else { name.into_owned() }
+    if may_contain_password(&name) { "the command".to_owned() } else { name.into_owned() }
 }
 
 fn spawn(command: &mut Command, variables: &Variables) -> std::io::Result<Child> {

@@ -19,7 +19,7 @@ pub fn adopt_orphans() {
 #[derive(Default)]
 pub struct Descendants {
     /// Children that don't belong to the command.
-    spared: Vec<Pid>,
+    excluded: Vec<Pid>,
     /// The processes that were seen, on systems where they would not be found again after their parent has ended.
     remembered: Vec<Pid>,
     /// The sessions (see setsid(2)) in which the command works. An orphan in another one is a daemon.
@@ -35,8 +35,8 @@ impl Descendants {
     }
 
     /// Leaves out these children, with their descendants.
-    pub fn except(spared: Vec<Pid>) -> Self {
-        Self { spared, ..Self::default() }
+    pub fn except(excluded: Vec<Pid>) -> Self {
+        Self { excluded, ..Self::default() }
     }
 
     /// Call it before this process leaves the session in which it starts the command.
@@ -48,7 +48,7 @@ impl Descendants {
     ///
     /// A signal to the process group may already have ended the `command`, so its orphans in known sessions are
     /// searched, too.
-    pub fn note_work(&mut self, command: Option<Pid>) {
+    pub fn record_work_sessions(&mut self, command: Option<Pid>) {
         let (processes, own) = (processes(), getpid());
         let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
         let work = self.with_descendants(children.map(|it| it.pid).chain(command).collect(), &processes);
@@ -114,7 +114,7 @@ impl Descendants {
         let mut next = 0;
         while let Some(&ancestor) = found.get(next) {
             for Process { pid, parent, .. } in processes {
-                if *parent == ancestor && !found.contains(pid) && !self.spared.contains(pid) {
+                if *parent == ancestor && !found.contains(pid) && !self.excluded.contains(pid) {
                     found.push(*pid);
                 }
             }

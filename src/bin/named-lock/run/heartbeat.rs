@@ -9,13 +9,13 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{command::Variables, options::Run, sql, supervise::supervise, watchdog::Phase};
-use crate::{exit_status, failure::Failure, output::complain_aside};
+use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase};
+use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Heartbeat<'a> {
-    pub options: &'a Run,
+    pub options: &'a RunOptions,
     pub phase: &'a watch::Sender<Phase>,
     /// One of the session's locks. They are lost together.
     pub name: LockName,
@@ -24,12 +24,12 @@ pub struct Heartbeat<'a> {
 }
 
 /// The end of a command that was started, or could not be.
-pub struct Ran {
+pub struct CommandOutcome {
     pub status: Result<u8, Failure>,
     pub is_lost: bool,
 }
 
-impl Ran {
+impl CommandOutcome {
     pub fn exit_status(&self) -> u8 {
         match self.status {
             _ if self.is_lost => exit_status::LOST,
@@ -41,7 +41,7 @@ impl Ran {
 impl Heartbeat<'_> {
     /// Runs the command. Returns `None` if the lock is gone already, as it is if this process was suspended during the
     /// wait.
-    pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<Ran> {
+    pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<CommandOutcome> {
         let mut confirmed = self.confirm(conn, Instant::now()).await?;
         let (ended, (report_loss, loss)) = (Notify::new(), oneshot::channel());
         let work = async {
@@ -65,7 +65,7 @@ impl Heartbeat<'_> {
             self.confirm(conn, confirmed).await.is_none()
         };
         let (status, is_lost) = tokio::join!(work, pings);
-        Some(Ran { status, is_lost })
+        Some(CommandOutcome { status, is_lost })
     }
 
     /// Returns when the query was sent, if the server confirms the lock early enough to leave time for stopping the
@@ -77,7 +77,9 @@ impl Heartbeat<'_> {
 
     async fn holds(&self, conn: &mut AsyncMysqlConnection) -> bool {
         if self.options.require_writable && sql::has_become_read_only(conn).await == Ok(true) {
-            complain_aside("the server has become read-only, so its lock no longer counts (--require-writable)".into());
+            spawn_print_stderr(
+                "the server has become read-only, so its lock no longer counts (--require-writable)".into(),
+            );
             return false;
         }
         matches!(conn.still_holds(&self.name).await, Ok(true))

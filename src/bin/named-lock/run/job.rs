@@ -14,7 +14,7 @@ use super::{attempt::NotRun, command::Variables};
 use crate::{
     exit_status,
     failure::Failure,
-    output::complain,
+    output::print_stderr,
     values::{duration, positive_duration},
 };
 
@@ -94,7 +94,7 @@ impl JobOptions {
         }
         job.check().map_err(Failure::usage)?;
         if let Some(period) = self.once_per.filter(|period| is_months_or_years(*period)) {
-            complain(format!(
+            print_stderr(format!(
                 "warning: --once-per {} is {:.2} days, and does not follow the calendar (M is months, m is minutes); for calendar months, \
                  use --once-for \"$(date +%Y-%m)\"",
                 format_duration(period),

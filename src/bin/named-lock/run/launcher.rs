@@ -20,7 +20,7 @@ use super::{
     descendants::{Descendants, adopt_orphans},
     signals::{self, Event, Signals},
 };
-use crate::{exit_status, failure::Failure, output::complain};
+use crate::{exit_status, failure::Failure, output::print_stderr};
 
 /// The variable that gives the supervisor the launcher's process id.
 pub const LAUNCHER: &str = "NAMED_LOCK_LAUNCHER";
@@ -64,10 +64,10 @@ fn run_supervisor() -> io::Result<u8> {
     };
     if let Some(signal) = status.terminating_signal().filter(|signal| !signals::is_caught(*signal)) {
         descendants.signal(&[], Signal::KILL);
-        complain(format!("THE LOCK IS LOST: {SUPERVISOR_NAME} died of signal {signal}, so the command was killed"));
+        print_stderr(format!("THE LOCK IS LOST: {SUPERVISOR_NAME} died of signal {signal}, so the command was killed"));
         return Ok(exit_status::LOST);
     }
-    Ok(exit_status::of_process(status))
+    Ok(exit_status::from_wait_status(status))
 }
 
 /// Makes the supervisor die with the launcher, so that a run that was killed while it waited does not start later.

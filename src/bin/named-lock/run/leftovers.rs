@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 use super::descendants::Descendants;
-use crate::output::complain_aside;
+use crate::output::spawn_print_stderr;
 
 /// The time in which an orphan may end by itself, as tee(1) does once it has written its input, or become a daemon.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -21,36 +21,36 @@ pub struct Leftovers {
     term_at: HashMap<Pid, Option<Instant>>,
     first_term: Option<Instant>,
     /// The processes that ran before the first TERM, and so are no cleanup.
-    steps: Vec<Pid>,
+    existing_before_term: Vec<Pid>,
     has_killed: bool,
 }
 
 impl Leftovers {
     pub fn new(grace: Duration) -> Self {
-        Self { grace, term_at: HashMap::new(), first_term: None, steps: Vec::new(), has_killed: false }
+        Self { grace, term_at: HashMap::new(), first_term: None, existing_before_term: Vec::new(), has_killed: false }
     }
 
     /// Sends the signals that are due, and returns whether only daemons remain. Until `may_signal`, it only looks.
-    pub fn end(&mut self, descendants: &Descendants, may_signal: bool) -> bool {
+    pub fn send_due_signals(&mut self, descendants: &Descendants, may_signal: bool) -> bool {
         let (daemons, mut work) = descendants.daemons_and_other_orphans();
         if work.is_empty() {
             for pid in &daemons {
-                complain_aside(format!("process {pid} is a daemon, and continues without the lock"));
+                spawn_print_stderr(format!("process {pid} is a daemon, and continues without the lock"));
             }
             return !daemons.is_empty();
         }
         let mut all = Descendants::except(daemons);
         match self.first_term.map(|at| at.elapsed()) {
-            None => self.steps = all.find(&work),
+            None => self.existing_before_term = all.find(&work),
             Some(time) if time >= self.grace => {
                 all.signal(&work, Signal::KILL);
                 if !mem::replace(&mut self.has_killed, true) {
-                    complain_aside("sent SIGKILL to what was still running after --grace".into());
+                    spawn_print_stderr("sent SIGKILL to what was still running after --grace".into());
                 }
                 return false;
             }
             Some(time) if time >= self.grace / 2 => {
-                work.extend(all.find(&work).into_iter().filter(|pid| self.steps.contains(pid)))
+                work.extend(all.find(&work).into_iter().filter(|pid| self.existing_before_term.contains(pid)))
             }
             Some(_) => {}
         }
@@ -59,7 +59,7 @@ impl Leftovers {
             let term_at = self.term_at.entry(pid).or_insert(Some(now + SETTLE_TIME));
             if term_at.take_if(|at| may_signal && *at <= now).is_some() {
                 self.first_term.get_or_insert(now);
-                complain_aside(match kill_process(pid, Signal::TERM) {
+                spawn_print_stderr(match kill_process(pid, Signal::TERM) {
                     Ok(()) => format!("sent SIGTERM to process {pid}, which the command has left running"),
                     Err(error) => format!("waiting for process {pid}, which can't be stopped: {error}"),
                 });

@@ -16,7 +16,7 @@ use super::{command::SHELL, job::JobOptions};
 use crate::{
     exit_status,
     failure::Failure,
-    server::Server,
+    server::ServerOptions,
     values::{duration, lock_name, positive_duration},
 };
 
@@ -35,8 +35,8 @@ const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
 ///
 /// A TIME is in seconds, or has units: 0.5, 250ms, "1m 30s", 2h, 1d.
 #[derive(Args)]
-#[command(version, override_usage = USAGE, after_help = exit_status::OF_RUN)]
-pub struct Run {
+#[command(version, override_usage = USAGE, after_help = exit_status::RUN_HELP)]
+pub struct RunOptions {
     /// The lock, if it is not the first argument. Of all commands with the same name on the same server, one runs at a
     /// time
     #[arg(long, value_parser = lock_name, required_unless_present = "words")]
@@ -76,8 +76,8 @@ pub struct Run {
     pub verbose: bool,
 
     /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this
-    /// lock, by which other systems can refuse writes that come too late. Needs the table of `named-lock init --apply`.
-    /// Not with --permits or --shared
+    /// lock, by which other systems can refuse writes that come too late. Needs the table of `named-lock init
+    /// --apply`. Not with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
@@ -124,7 +124,7 @@ pub struct Run {
     pub job: JobOptions,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -137,7 +137,7 @@ pub enum OnLoss {
     Nothing,
 }
 
-impl Run {
+impl RunOptions {
     /// If the name was given as the first argument, returns the same command line with `--name`, to be parsed again.
     ///
     /// clap can't express a positional argument that exists only without an option.
@@ -180,7 +180,7 @@ impl Run {
     }
 
     /// Returns the second lock of an exclusive run. A name that is too long to be shared needs none.
-    pub fn lock_against_sharers(&self) -> Option<NamedLock> {
+    pub fn lock_against_shared_runs(&self) -> Option<NamedLock> {
         let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key && !self.job.per_database;
         SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive())
     }

@@ -12,10 +12,10 @@ use super::{
     command::{self, Variables},
     descendants::Descendants,
     leftovers::Leftovers,
-    options::{OnLoss, Run},
+    options::{OnLoss, RunOptions},
     signals::{Event, Signals},
 };
-use crate::{exit_status, failure::Failure, output::complain_aside};
+use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
 /// How often children are reaped without a SIGCHLD, which the parent of this process may have blocked.
 const POLL: Duration = Duration::from_millis(250);
@@ -29,7 +29,7 @@ const RELOAD_TIME: Duration = Duration::from_secs(1);
 /// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be
 /// gone.
 pub async fn supervise(
-    options: &Run,
+    options: &RunOptions,
     variables: &Variables,
     lost: impl Future<Output = Instant>,
 ) -> Result<u8, Failure> {
@@ -37,36 +37,36 @@ pub async fn supervise(
     Signals::catch()
         .and_then(|signals| signals.for_each(move |event| drop(sender.send(event))))
         .map_err(|error| Failure::unavailable(format!("signals can't be handled: {error}")))?;
-    let work = Work::start(options, variables)?;
-    let mut work = scopeguard::guard_on_unwind(work, |mut work| work.signal_all(Signal::KILL));
+    let supervised = SupervisedCommand::start(options, variables)?;
+    let mut supervised = scopeguard::guard_on_unwind(supervised, |mut supervised| supervised.signal_all(Signal::KILL));
     let (mut lost, mut is_lost) = (pin!(lost), false);
     loop {
-        if let Some(status) = work.exit_status() {
-            return work.result(status);
+        if let Some(status) = supervised.exit_status() {
+            return supervised.result(status);
         }
         tokio::select! {
             biased;
             deadline = &mut lost, if !is_lost => {
                 is_lost = true;
-                work.on_loss(deadline);
+                supervised.on_loss(deadline);
             }
-            Some(event) = events.recv() => work.on_signal(event),
-            () = sleep_until(work.next_wakeup()) => {}
+            Some(event) = events.recv() => supervised.on_signal(event),
+            () = sleep_until(supervised.next_wakeup()) => {}
         }
-        work.on_timers();
+        supervised.on_timers();
     }
 }
 
 /// The command and its descendants.
-struct Work<'a> {
-    options: &'a Run,
+struct SupervisedCommand<'a> {
+    options: &'a RunOptions,
     command: Pid,
     descendants: Descendants,
     /// How and when the command itself has ended.
     ended: Option<(WaitStatus, Instant)>,
     leftovers: Leftovers,
     /// The last signal that asked the command to stop.
-    signalled: Option<Signal>,
+    stop_signal: Option<Signal>,
     /// When the last SIGHUP came, unless another signal has asked the command to stop.
     hangup_at: Option<Instant>,
     /// Whether all descendants were signalled, after a loss or a timeout.
@@ -77,8 +77,8 @@ struct Work<'a> {
     kill_at: Option<Instant>,
 }
 
-impl<'a> Work<'a> {
-    fn start(options: &'a Run, variables: &Variables) -> Result<Self, Failure> {
+impl<'a> SupervisedCommand<'a> {
+    fn start(options: &'a RunOptions, variables: &Variables) -> Result<Self, Failure> {
         let descendants = Descendants::in_this_session();
         Ok(Self {
             options,
@@ -87,7 +87,7 @@ impl<'a> Work<'a> {
             leftovers: Leftovers::new(options.grace),
             is_aborted: false,
             ended: None,
-            signalled: None,
+            stop_signal: None,
             hangup_at: None,
             was_interrupted: false,
             has_timed_out: false,
@@ -102,23 +102,23 @@ impl<'a> Work<'a> {
         let (status, at) = self.ended?;
         let is_over = if !has_descendants || self.is_aborted {
             !has_descendants
-        } else if self.is_normal(status) {
+        } else if self.is_normal_exit(status) {
             // What remains after a normal end is a daemon. After any other end, it may be unfinished work.
             at.elapsed() >= SIGNAL_DELAY
         } else {
             // Ctrl-C has reached the leftovers too, so they may be cleaning up.
-            let may_signal = !self.was_interrupted || self.signalled.is_some() || at.elapsed() >= self.options.grace;
-            self.leftovers.end(&self.descendants, may_signal)
+            let may_signal = !self.was_interrupted || self.stop_signal.is_some() || at.elapsed() >= self.options.grace;
+            self.leftovers.send_due_signals(&self.descendants, may_signal)
         };
-        is_over.then(|| exit_status::of_process(status))
+        is_over.then(|| exit_status::from_wait_status(status))
     }
 
     /// An interactive command may handle Ctrl-C and succeed later.
-    fn is_normal(&self, status: WaitStatus) -> bool {
+    fn is_normal_exit(&self, status: WaitStatus) -> bool {
         let was_reloaded = status.exit_status() == Some(0)
             && self.hangup_at.zip(self.ended).is_some_and(|(hangup, (_, end))| end >= hangup + RELOAD_TIME);
         !self.is_aborted
-            && (self.signalled.is_none() || was_reloaded)
+            && (self.stop_signal.is_none() || was_reloaded)
             && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
     }
 
@@ -126,7 +126,9 @@ impl<'a> Work<'a> {
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) if Some(pid) == self.running() => self.ended = Some((status, Instant::now())),
+                Ok(Some((pid, status))) if Some(pid) == self.running_pid() => {
+                    self.ended = Some((status, Instant::now()))
+                }
                 Ok(Some(_)) => {}
                 Ok(None) => return true,
                 Err(_) => return false,
@@ -135,7 +137,7 @@ impl<'a> Work<'a> {
     }
 
     /// Returns the command's process id, unless another process may have it by now.
-    fn running(&self) -> Option<Pid> {
+    fn running_pid(&self) -> Option<Pid> {
         self.ended.is_none().then_some(self.command)
     }
 
@@ -152,23 +154,23 @@ impl<'a> Work<'a> {
 
     fn on_signal(&mut self, event: Event) {
         if let Event::Terminate(signal) = event {
-            let may_reload = signal == Signal::HUP && (self.signalled.is_none() || self.hangup_at.is_some());
+            let may_reload = signal == Signal::HUP && (self.stop_signal.is_none() || self.hangup_at.is_some());
             self.hangup_at = may_reload.then(Instant::now);
         }
         match event {
             // When a signal is repeated, the command may have started a daemon in response to the first.
-            Event::Terminate(signal) if self.signalled != Some(signal) => {
-                self.signalled = Some(signal);
-                self.descendants.note_work(self.running());
+            Event::Terminate(signal) if self.stop_signal != Some(signal) => {
+                self.stop_signal = Some(signal);
+                self.descendants.record_work_sessions(self.running_pid());
             }
             // Ctrl-C reaches the command first, which may have left its session in response.
             Event::KeyboardInterrupt => {
                 self.was_interrupted = true;
-                self.descendants.note_work(None);
+                self.descendants.record_work_sessions(None);
             }
             _ => {}
         }
-        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running()) {
+        if let (Event::Terminate(signal) | Event::Forward(signal), Some(command)) = (event, self.running_pid()) {
             let _ = kill_process(command, signal);
         }
     }
@@ -186,7 +188,7 @@ impl<'a> Work<'a> {
             }
             OnLoss::Nothing => "the command continues, and may overlap with another run",
         };
-        complain_aside(format!("THE LOCK IS LOST: {action}"));
+        spawn_print_stderr(format!("THE LOCK IS LOST: {action}"));
     }
 
     fn next_wakeup(&self) -> Instant {
@@ -195,7 +197,7 @@ impl<'a> Work<'a> {
 
     fn on_timers(&mut self) {
         let now = Instant::now();
-        let has_ended_normally = self.ended.is_some_and(|(status, _)| self.is_normal(status));
+        let has_ended_normally = self.ended.is_some_and(|(status, _)| self.is_normal_exit(status));
         if self.time_out_at.take_if(|at| *at <= now).is_some() && !has_ended_normally {
             self.has_timed_out = true;
             self.terminate();
@@ -218,6 +220,6 @@ impl<'a> Work<'a> {
 
     fn signal_all(&mut self, signal: Signal) {
         self.is_aborted = true;
-        self.descendants.signal(self.running().as_slice(), signal);
+        self.descendants.signal(self.running_pid().as_slice(), signal);
     }
 }

@@ -9,7 +9,7 @@ use diesel_named_lock::{
 use tokio::time::{Instant, sleep};
 
 use super::sql;
-use crate::{failure::Failure, output::complain_aside, server::Address};
+use crate::{failure::Failure, output::spawn_print_stderr, server::Address};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -19,30 +19,30 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// It uses connections of its own, because the main one is waiting in the server's queue.
 pub async fn report(address: Address, lock: NamedLock) {
     let (name, start) = (&lock.names()[0], Instant::now());
-    let mut seen = (None, start);
+    let mut first_seen = (None, start);
     let (mut pause, mut has_failed) = (FIRST_PAUSE, false);
     loop {
         sleep(pause).await;
         pause *= 2;
         let holders = query_holders(&address, &lock).await;
         if !has_failed && let Err(failure) = &holders {
-            complain_aside(format!("waiting for `{name}`; could not determine its holder: {failure}"));
+            spawn_print_stderr(format!("waiting for `{name}`; could not determine its holder: {failure}"));
         }
         has_failed = holders.is_err();
         let Ok(holders) = holders else { continue };
         // Only a success limits the pause, because the server blocks a host after too many abandoned handshakes.
         pause = pause.min(LONGEST_PAUSE);
         let held = holders.first().map_or_else(String::new, |holder| {
-            if seen.0 != Some(holder.connection_id) {
-                seen = (Some(holder.connection_id), Instant::now());
+            if first_seen.0 != Some(holder.connection_id) {
+                first_seen = (Some(holder.connection_id), Instant::now());
             }
             let others = match holders.len() - 1 {
                 0 => String::new(),
                 others => format!(", and by {others} more"),
             };
-            format!("; held for {} or longer by {holder}{others}", seconds_since(seen.1))
+            format!("; held for {} or longer by {holder}{others}", seconds_since(first_seen.1))
         });
-        let _ = complain_aside(format!("waiting for `{name}` for {}{held}", seconds_since(start))).await;
+        let _ = spawn_print_stderr(format!("waiting for `{name}` for {}{held}", seconds_since(start))).await;
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{signals, sql};
 use crate::{
-    output::complain_aside,
+    output::spawn_print_stderr,
     server::{Address, ConnectError, RESPONSE_LIMIT},
 };
 
@@ -53,7 +53,7 @@ impl Watchdog<'_> {
                 biased;
                 Ok(()) = phases.changed() => continue,
                 _ = timeout(self.limit_before, self.connection_dead()), if phase == Phase::Waiting => {}
-                _ = timeout(self.limit_after, stopped()), if matches!(phase, Phase::Ended(_)) => {}
+                _ = timeout(self.limit_after, stop_requested()), if matches!(phase, Phase::Ended(_)) => {}
             }
             return phase;
         }
@@ -70,7 +70,10 @@ impl Watchdog<'_> {
             let probed = timeout(RESPONSE_LIMIT, self.is_waiter_gone()).await.ok();
             let denial = probed.as_ref().and_then(|probed| probed.as_ref().err()).filter(|error| error.is_denied);
             if let Some(ConnectError { text, .. }) = denial.filter(|_| !was_denied) {
-                complain_aside(format!("warning: the wait for `{}` goes on, {DENIED}: {text}", self.lock.names()[0]));
+                spawn_print_stderr(format!(
+                    "warning: the wait for `{}` goes on, {DENIED}: {text}",
+                    self.lock.names()[0]
+                ));
             }
             was_denied = denial.is_some();
             let is_gone = probed.and_then(Result::ok);
@@ -92,7 +95,7 @@ impl Watchdog<'_> {
 }
 
 /// Completes a little after a signal that asks this process to stop.
-async fn stopped() {
+async fn stop_requested() {
     let is_stopped = signals::stop_flag();
     while !is_stopped.load(SeqCst) {
         sleep(STOP_DELAY / 10).await;

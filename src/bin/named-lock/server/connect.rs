@@ -108,16 +108,16 @@ impl Address {
     }
 
     async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
-        match open(opts.clone()).await {
+        match connect_catching_panic(opts.clone()).await {
             Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => {
-                open(OptsBuilder::from_opts(opts.clone()).ssl_opts(None).into()).await
+                connect_catching_panic(OptsBuilder::from_opts(opts.clone()).ssl_opts(None).into()).await
             }
             connected => connected,
         }
     }
 
     fn error(&self, why: impl Display, is_transient: bool) -> ConnectError {
-        let text = format!("no connection to the server at {}: {why}", self.shown);
+        let text = format!("no connection to the server at {}: {why}", self.display_name);
         ConnectError { text, is_transient, is_denied: false }
     }
 }
@@ -129,7 +129,7 @@ fn jitter(left: Option<Duration>) -> Duration {
 
 /// Turns a panic of the driver into an error, without its message. Only the server knows the account's plugin, so the
 /// logins at which the driver panics can't be refused beforehand.
-async fn open(opts: Opts) -> mysql_async::Result<Conn> {
+async fn connect_catching_panic(opts: Opts) -> mysql_async::Result<Conn> {
     let mut login = Conn::new(opts);
     poll_fn(|context| {
         let hook = panic::take_hook();
@@ -142,12 +142,12 @@ async fn open(opts: Opts) -> mysql_async::Result<Conn> {
 }
 
 /// Bounds queries that would wait without end for an unresponsive server or a locked table.
-pub async fn in_time<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
+pub async fn with_response_limit<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
     timeout(RESPONSE_LIMIT, queries).await.map_err(|_| Failure::no_response())
 }
 
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
-    let text = innermost(error);
+    let text = root_cause(error);
     let remedy = match error {
         mysql_async::Error::Server(error)
             if DENIED.contains(&error.code) || error.code == SERVER_REQUIRES_ENCRYPTION =>
@@ -184,12 +184,12 @@ fn is_transient(error: &mysql_async::Error) -> bool {
 }
 
 /// The others only name its kind.
-fn innermost(error: &dyn Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
+fn root_cause(error: &dyn Error) -> String {
+    let mut root_cause = error;
+    while let Some(source) = root_cause.source() {
+        root_cause = source;
     }
-    innermost.to_string()
+    root_cause.to_string()
 }
 
 #[cfg(test)]
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_before_a_new_password_stays_within_the_time_that_is_left() {
+    fn jitter_stays_within_the_remaining_time() {
         for (left, limit) in [(Some(0), 0), (Some(300), 300), (Some(u64::MAX), 2000), (None, 2000)] {
             let longest = (0..100).map(|_| jitter(left.map(Duration::from_millis)).as_millis()).max().unwrap();
             assert!((limit / 2..=limit).contains(&longest), "{longest} ms of {left:?}");

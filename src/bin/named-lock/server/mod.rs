@@ -16,10 +16,10 @@ use clap::Args;
 
 use self::option_file::ClientOptions;
 pub use self::{
-    connect::{ConnectError, RESPONSE_LIMIT, in_time},
+    connect::{ConnectError, RESPONSE_LIMIT, with_response_limit},
     url::Address,
 };
-use crate::{failure::Failure, output::complain};
+use crate::{failure::Failure, output::print_stderr};
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
 // Without what was given: it may be a URL with a password.
@@ -27,9 +27,9 @@ const NO_NODE: &str =
     "give each node as NAME=URL, with no `:` or `/` in the name, such as --node db-1=mysql://user@host/database";
 
 #[derive(Args)]
-pub struct Server {
-    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but not
-    /// one in DATABASE_URL, in a file or typed in [env: DATABASE_URL]
+pub struct ServerOptions {
+    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but
+    /// not one in DATABASE_URL, in a file or typed in [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,
 
@@ -62,7 +62,7 @@ pub struct Node {
     pub address: Address,
 }
 
-impl Server {
+impl ServerOptions {
     /// Reads the files that the options name, and asks for the password if that is wanted.
     pub fn address(&self) -> Result<Address, Failure> {
         let url = match &self.env_file {
@@ -84,24 +84,24 @@ impl Server {
         let is_inherited = self.url.is_none() && self.env_file.is_none();
         if is_inherited
             && defaults.names_server()
-            && let Ok(Address { shown, .. }) = Address::new(None, &defaults)
-            && is_overridden(&shown, &address.shown, &defaults)
+            && let Ok(Address { display_name, .. }) = Address::new(None, &defaults)
+            && is_overridden(&display_name, &address.display_name, &defaults)
         {
-            complain(format!(
-                "warning: using the server {} from DATABASE_URL, and not {shown} from the option file; unset the variable, or give --url",
-                address.shown
+            print_stderr(format!(
+                "warning: using the server {} from DATABASE_URL, and not {display_name} from the option file; unset the variable, or give --url",
+                address.display_name
             ));
         }
         address.passwords().file.clone_from(&self.credentials.password_file);
-        Ok(address.with_any_password(password))
+        Ok(address.with_password_override(password))
     }
 }
 
 /// Compares two shown addresses. A file that has only a port says nothing about the host.
-fn is_overridden(of_file: &str, used: &str, file: &ClientOptions) -> bool {
-    match of_file.strip_prefix("localhost") {
-        Some(port) if file.get("host").is_none() => !used.ends_with(port),
-        _ => of_file.replace("localhost:", "127.0.0.1:") != used.replace("localhost:", "127.0.0.1:"),
+fn is_overridden(file_address: &str, used_address: &str, file: &ClientOptions) -> bool {
+    match file_address.strip_prefix("localhost") {
+        Some(port) if file.get("host").is_none() => !used_address.ends_with(port),
+        _ => file_address.replace("localhost:", "127.0.0.1:") != used_address.replace("localhost:", "127.0.0.1:"),
     }
 }
 
@@ -125,7 +125,7 @@ pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, F
     let password = credentials.password()?;
     let names = split.into_iter().map(|(name, _)| name.to_owned());
     let nodes = names.zip(addresses);
-    Ok(nodes.map(|(name, address)| Node { name, address: address.with_any_password(password.clone()) }).collect())
+    Ok(nodes.map(|(name, address)| Node { name, address: address.with_password_override(password.clone()) }).collect())
 }
 
 fn address(url: Option<&str>, defaults: &ClientOptions) -> Result<Address, Failure> {

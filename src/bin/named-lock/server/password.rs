@@ -21,16 +21,16 @@ pub struct Passwords {
     accepted: Password,
     /// The latest refusals in a row.
     refused: HashMap<Password, Vec<ConnectError>>,
-    has_succeeded_since: bool,
+    has_succeeded_since_refusal: bool,
 }
 
 impl Passwords {
-    /// Returns the password to try, or the earlier error if each counts as wrong. `given` is the one from the start.
-    pub fn next(&self, given: Option<&str>) -> Result<Password, ConnectError> {
+    /// Returns the password to try, or the earlier error if each counts as wrong. `initial` is the one from the start.
+    pub fn next(&self, initial: Option<&str>) -> Result<Password, ConnectError> {
         // A pipe can't be read twice, and an empty file is being rewritten.
         let in_file = self.file.as_deref().filter(|file| file.is_file()).and_then(|file| read(file).ok());
         let in_file = in_file.filter(|password| !password.is_empty());
-        let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| given.map(str::to_owned));
+        let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| initial.map(str::to_owned));
         let limit = self.plugin.max_refusals(newest.as_deref());
         let Some(refusals) = self.refused.get(&newest) else { return Ok(newest) };
         // The old password goes before each retry of the new one, because a success ends the failures in a row.
@@ -48,11 +48,11 @@ impl Passwords {
 
     pub fn accept(&mut self, password: Password) {
         self.refused.remove(&password);
-        (self.accepted, self.has_succeeded_since) = (password, true);
+        (self.accepted, self.has_succeeded_since_refusal) = (password, true);
     }
 
     pub fn refuse(&mut self, password: Password, error: ConnectError) {
-        if self.has_succeeded_since {
+        if self.has_succeeded_since_refusal {
             // The server has changed, perhaps to a password that it refused before.
             self.forget_refusals();
         }
@@ -61,7 +61,7 @@ impl Passwords {
 
     pub fn forget_refusals(&mut self) {
         self.refused.clear();
-        self.has_succeeded_since = false;
+        self.has_succeeded_since_refusal = false;
     }
 }
 

@@ -37,19 +37,19 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Completes the settings of a URL from an option file, which can't weaken them. `given` is what the driver's own
-    /// parameters ask for.
-    pub fn or(self, file: Self, given: Option<&SslOpts>) -> Self {
-        let mode = self.mode.or(self.implied_mode(given).max(file.mode));
+    /// Completes the settings of a URL from an option file, which can't weaken them. `url_ssl_opts` is what the
+    /// driver's own parameters ask for.
+    pub fn or(self, file: Self, url_ssl_opts: Option<&SslOpts>) -> Self {
+        let mode = self.mode.or(self.implied_mode(url_ssl_opts).max(file.mode));
         Self { mode, ca: self.ca.or(file.ca), cert: self.cert.or(file.cert), key: self.key.or(file.key) }
     }
 
-    pub fn is_required(&self, given: Option<&SslOpts>) -> bool {
-        self.mode.or(self.implied_mode(given)) >= Some(Mode::Required)
+    pub fn is_required(&self, url_ssl_opts: Option<&SslOpts>) -> bool {
+        self.mode.or(self.implied_mode(url_ssl_opts)) >= Some(Mode::Required)
     }
 
-    fn implied_mode(&self, given: Option<&SslOpts>) -> Option<Mode> {
-        match given {
+    fn implied_mode(&self, url_ssl_opts: Option<&SslOpts>) -> Option<Mode> {
+        match url_ssl_opts {
             Some(tls) if tls.accept_invalid_certs() => Some(Mode::Required),
             Some(tls) if tls.skip_domain_validation() => Some(Mode::VerifyCa),
             Some(_) => Some(Mode::VerifyIdentity),
@@ -58,8 +58,8 @@ impl Tls {
     }
 
     /// Returns `None` for an unencrypted connection.
-    pub fn options(&self, given: Option<&SslOpts>) -> Result<Option<SslOpts>, String> {
-        let mut tls = given.cloned().unwrap_or_default();
+    pub fn options(&self, url_ssl_opts: Option<&SslOpts>) -> Result<Option<SslOpts>, String> {
+        let mut tls = url_ssl_opts.cloned().unwrap_or_default();
         if let Some(file) = &self.ca {
             tls = tls.with_root_certs(vec![PathBuf::from(file).into()]).with_disable_built_in_roots(true);
         }

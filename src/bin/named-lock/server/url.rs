@@ -44,7 +44,7 @@ pub struct Address {
     /// All clones share them.
     passwords: Arc<Mutex<Passwords>>,
     /// Without user and password, for messages.
-    pub shown: String,
+    pub display_name: String,
 }
 
 impl Address {
@@ -70,27 +70,27 @@ impl Address {
         };
 
         // The URL's own values come later, and win. With `prefer_socket`, the driver would bypass a local proxy.
-        let ours = [("tcp_keepalive", KEEPALIVE_MS), ("prefer_socket", "false")];
-        url.query_pairs_mut().clear().extend_pairs(ours).extend_pairs(parameters);
-        let given = Opts::from_url(url.as_str()).map_err(|error| error.to_string())?;
-        let may_use_socket = host == "localhost" && url.port().is_none() && !tls.is_required(given.ssl_opts());
+        let default_parameters = [("tcp_keepalive", KEEPALIVE_MS), ("prefer_socket", "false")];
+        url.query_pairs_mut().clear().extend_pairs(default_parameters).extend_pairs(parameters);
+        let url_opts = Opts::from_url(url.as_str()).map_err(|error| error.to_string())?;
+        let may_use_socket = host == "localhost" && url.port().is_none() && !tls.is_required(url_opts.ssl_opts());
         let socket = socket.or_else(|| defaults.socket(has_url).filter(|_| may_use_socket));
-        let shown = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
-        let tls = tls.or(defaults.tls()?, given.ssl_opts());
-        let opts = OptsBuilder::from_opts(given.clone())
+        let display_name = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
+        let tls = tls.or(defaults.tls()?, url_opts.ssl_opts());
+        let opts = OptsBuilder::from_opts(url_opts.clone())
             // The driver would look up `[::1]` as a name.
             .ip_or_hostname(host.trim_matches(['[', ']']))
             .tcp_port(port)
-            .user(given.user().or(defaults.get("user")).map(str::to_owned).or_else(system::user))
-            .pass(given.pass().or(defaults.get("password")))
-            .db_name(given.db_name().or(defaults.get("database")))
+            .user(url_opts.user().or(defaults.get("user")).map(str::to_owned).or_else(system::user))
+            .pass(url_opts.pass().or(defaults.get("password")))
+            .db_name(url_opts.db_name().or(defaults.get("database")))
             // On a socket, the driver would ask for TLS and then not speak it.
-            .ssl_opts(tls.options(given.ssl_opts())?.filter(|_| socket.is_none()))
+            .ssl_opts(tls.options(url_opts.ssl_opts())?.filter(|_| socket.is_none()))
             .socket(socket)
             // `diesel-async` sets these two as well.
             .stmt_cache_size(0)
             .client_found_rows(true);
-        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), shown })
+        Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), display_name })
     }
 
     pub fn database(&self) -> Option<String> {
@@ -102,7 +102,7 @@ impl Address {
     }
 
     /// `None`: that of the URL, if there is one.
-    pub(super) fn with_any_password(self, password: Option<String>) -> Self {
+    pub(super) fn with_password_override(self, password: Option<String>) -> Self {
         match password {
             Some(password) => Self { opts: self.opts.pass(Some(password)), ..self },
             None => self,

@@ -17,40 +17,40 @@ use crate::{
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// The locks, or why they can't be seen at the moment.
-pub type View = Result<GroupedLocks, String>;
+pub type PollResult = Result<GroupedLocks, String>;
 
 pub async fn poll(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, AsyncMysqlConnection), Failure> {
-    let seen = named_locks(&mut conn).await.map_err(Failure::unavailable)?;
-    Ok((seen.grouped(), conn))
+    let listing = named_locks(&mut conn).await.map_err(Failure::unavailable)?;
+    Ok((listing.grouped(), conn))
 }
 
 /// Polls in a task, so that the keyboard works during a query. After a failure, it reconnects.
-pub fn watch(address: Address) -> Receiver<View> {
-    let (sender, views) = mpsc::channel(1);
+pub fn spawn(address: Address) -> Receiver<PollResult> {
+    let (sender, results) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut kept = None;
+        let mut open_conn = None;
         loop {
             let polled = async {
-                let conn = match kept.take() {
+                let conn = match open_conn.take() {
                     Some(conn) => conn,
                     None => address.connect_unless_denied().await.map_err(explain)?,
                 };
                 poll(conn).await
             };
-            let view = match polled.await {
-                Ok((seen, conn)) => {
-                    kept = Some(conn);
-                    Ok(seen)
+            let result = match polled.await {
+                Ok((listing, conn)) => {
+                    open_conn = Some(conn);
+                    Ok(listing)
                 }
                 Err(failure) => Err(failure.text),
             };
-            if sender.send(view).await.is_err() {
+            if sender.send(result).await.is_err() {
                 return;
             }
             sleep(REFRESH).await;
         }
     });
-    views
+    results
 }
 
 /// The advice comes first, because the screen cuts the line.

@@ -4,14 +4,14 @@ use crossterm::event::KeyCode;
 use diesel_named_lock::operator::GroupedLocks;
 use unicode_width::UnicodeWidthChar;
 
-use super::poller::View;
+use super::poller::PollResult;
 use crate::{
-    lock_rows::{HEADER, is_of_holder, merged, rows, waiting},
+    lock_rows::{HEADER, is_holder_row, merge_exclusive_runs, rows, waiter_count},
     output::one_line,
 };
 
 /// The summary, the header, and the line at the bottom.
-const AROUND: usize = 3;
+const FIXED_LINES: usize = 3;
 
 pub struct Screen {
     rows: Vec<[String; 7]>,
@@ -19,9 +19,9 @@ pub struct Screen {
     /// Why what is shown is old.
     error: Option<String>,
     /// How many rows are above the first that is shown.
-    above: usize,
+    scroll_offset: usize,
     /// How many rows there is room for.
-    room: usize,
+    page_size: usize,
 }
 
 /// As wide as the screen.
@@ -32,21 +32,21 @@ pub struct Line {
 }
 
 impl Screen {
-    pub fn of(seen: GroupedLocks) -> Self {
-        let mut screen = Self { rows: Vec::new(), summary: String::new(), error: None, above: 0, room: 1 };
-        screen.show(Ok(seen));
+    pub fn new(listing: GroupedLocks) -> Self {
+        let mut screen = Self { rows: Vec::new(), summary: String::new(), error: None, scroll_offset: 0, page_size: 1 };
+        screen.update(Ok(listing));
         screen
     }
 
-    pub fn show(&mut self, view: View) {
-        match view.map(merged) {
-            Ok(seen) => {
-                let of_locks = seen.locks.iter().map(|lock| lock.waiters.len()).sum::<usize>();
-                let of_families = seen.families.iter().map(waiting).sum::<usize>();
-                let locks = seen.locks.len() + seen.families.len();
-                let waiting = seen.unassigned_waiters.len() + of_locks + of_families;
+    pub fn update(&mut self, result: PollResult) {
+        match result.map(merge_exclusive_runs) {
+            Ok(listing) => {
+                let lock_waiters = listing.locks.iter().map(|lock| lock.waiters.len()).sum::<usize>();
+                let family_waiters = listing.families.iter().map(waiter_count).sum::<usize>();
+                let locks = listing.locks.len() + listing.families.len();
+                let waiting = listing.unassigned_waiters.len() + lock_waiters + family_waiters;
                 self.summary = format!("named locks: {locks}, waiting sessions: {waiting}");
-                self.rows = rows(&seen);
+                self.rows = rows(&listing);
                 self.error = None;
             }
             Err(why) => self.error = Some(one_line(&why)),
@@ -58,61 +58,61 @@ impl Screen {
     }
 
     pub fn scroll(&mut self, key: KeyCode) {
-        let above = match key {
-            KeyCode::Down => self.above + 1,
-            KeyCode::Up => self.above.saturating_sub(1),
-            KeyCode::PageDown => self.above + self.room,
-            KeyCode::PageUp => self.above.saturating_sub(self.room),
+        let scroll_offset = match key {
+            KeyCode::Down => self.scroll_offset + 1,
+            KeyCode::Up => self.scroll_offset.saturating_sub(1),
+            KeyCode::PageDown => self.scroll_offset + self.page_size,
+            KeyCode::PageUp => self.scroll_offset.saturating_sub(self.page_size),
             KeyCode::Home => 0,
             KeyCode::End => usize::MAX,
-            _ => self.above,
+            _ => self.scroll_offset,
         };
-        self.above = above.min(self.furthest());
+        self.scroll_offset = scroll_offset.min(self.max_scroll_offset());
     }
 
     /// So that the last row is at the bottom.
-    fn furthest(&self) -> usize {
-        self.rows.len().saturating_sub(self.room)
+    fn max_scroll_offset(&self) -> usize {
+        self.rows.len().saturating_sub(self.page_size)
     }
 
     pub fn lines(&mut self, columns: usize, lines: usize) -> Vec<Line> {
-        self.room = lines.saturating_sub(AROUND).max(1);
+        self.page_size = lines.saturating_sub(FIXED_LINES).max(1);
         // The window or the list may have shrunk.
-        self.above = self.above.min(self.furthest());
-        let shown = self.rows.iter().skip(self.above).take(self.room);
-        let below = self.rows.len() - self.above - shown.len();
+        self.scroll_offset = self.scroll_offset.min(self.max_scroll_offset());
+        let visible_rows = self.rows.iter().skip(self.scroll_offset).take(self.page_size);
+        let below = self.rows.len() - self.scroll_offset - visible_rows.len();
 
         let top = self.error.as_ref().map_or_else(|| self.summary.clone(), |why| format!("NOT UP TO DATE: {why}"));
         let mut bottom = vec!["q quits".to_owned()];
-        bottom.extend((self.above > 0).then(|| format!("{} above", self.above)));
+        bottom.extend((self.scroll_offset > 0).then(|| format!("{} above", self.scroll_offset)));
         bottom.extend((below > 0).then(|| format!("{below} more")));
 
-        let longest = self.rows.iter().map(|cells| width(&cells[0])).max().unwrap_or(0);
-        let mut screen = vec![line(&top, columns), reversed(line(&row_text(HEADER, columns, longest), columns))];
-        screen.extend(shown.map(|cells| {
-            let text = row_text(cells.each_ref().map(String::as_str), columns, longest);
-            Line { is_bold: is_of_holder(cells), ..line(&text, columns) }
+        let longest_name = self.rows.iter().map(|cells| width(&cells[0])).max().unwrap_or(0);
+        let mut screen = vec![line(&top, columns), reversed(line(&row_text(HEADER, columns, longest_name), columns))];
+        screen.extend(visible_rows.map(|cells| {
+            let text = row_text(cells.each_ref().map(String::as_str), columns, longest_name);
+            Line { is_bold: is_holder_row(cells), ..line(&text, columns) }
         }));
-        screen.resize_with(self.room + 2, || line("", columns));
+        screen.resize_with(self.page_size + 2, || line("", columns));
         screen.push(reversed(line(&bottom.join("  "), columns)));
         screen
     }
 }
 
-/// `longest`: the name of a lock. `break` needs it whole.
-fn row_text(cells: [&str; 7], columns: usize, longest: usize) -> String {
+/// `longest_name`: the name of a lock. `break` needs it whole.
+fn row_text(cells: [&str; 7], columns: usize, longest_name: usize) -> String {
     // On a narrow screen, the names of the locks matter more than who holds them.
     let (user, host) = (if columns < 80 { 0 } else { 12 }, if columns < 100 { 0 } else { 16 });
-    let between = [9, 8, user, host, 6];
+    let middle_widths = [9, 8, user, host, 6];
     let gaps = cells.len() - 1;
-    let rest = columns.saturating_sub(between.iter().sum::<usize>() + gaps);
-    let lock = longest.clamp(rest / 2, rest);
-    let widths = std::iter::once(lock).chain(between).chain([rest - lock]);
-    cells.iter().zip(widths).map(|(cell, width)| fitted(cell, width)).collect::<Vec<_>>().join(" ")
+    let rest = columns.saturating_sub(middle_widths.iter().sum::<usize>() + gaps);
+    let lock = longest_name.clamp(rest / 2, rest);
+    let widths = std::iter::once(lock).chain(middle_widths).chain([rest - lock]);
+    cells.iter().zip(widths).map(|(cell, width)| fit_to_width(cell, width)).collect::<Vec<_>>().join(" ")
 }
 
 fn line(text: &str, columns: usize) -> Line {
-    Line { text: fitted(text, columns), is_bold: false, is_reversed: false }
+    Line { text: fit_to_width(text, columns), is_bold: false, is_reversed: false }
 }
 
 fn reversed(line: Line) -> Line {
@@ -124,7 +124,7 @@ fn width(text: &str) -> usize {
 }
 
 /// Cut or filled up with blanks. Some characters take two columns, some none.
-fn fitted(text: &str, columns: usize) -> String {
+fn fit_to_width(text: &str, columns: usize) -> String {
     let mut left = columns;
     let fits = |c: &char| match left.checked_sub(c.width().unwrap_or(0)) {
         Some(rest) => {
