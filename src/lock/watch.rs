@@ -33,22 +33,30 @@ type Callback = Box<dyn FnOnce() + Send>;
 pub struct Watch {
     start: Instant,
     /// When the loss was noticed.
-    lost: OnceLock<Instant>,
+    lost_at: OnceLock<Instant>,
     /// When the last successful ping was sent, in nanoseconds after the start.
-    heard: AtomicU64,
+    last_success_nanos: AtomicU64,
     /// After this long without a response, the lock counts as lost.
-    longest_silence: Duration,
+    max_silence: Duration,
     on_loss: Mutex<Option<Callback>>,
-    loss: Condvar,
+    loss_signal: Condvar,
     /// What is watched, for the log.
-    of: String,
+    log_label: String,
 }
 
 impl Watch {
     /// `start` is a moment before the last response of the session.
-    pub(crate) fn new(start: Instant, longest_silence: Duration, of: String) -> Self {
-        let (lost, heard) = (OnceLock::new(), 0.into());
-        Self { start, lost, heard, longest_silence, on_loss: Mutex::default(), loss: Condvar::new(), of }
+    pub(crate) fn new(start: Instant, max_silence: Duration, log_label: String) -> Self {
+        let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
+        Self {
+            start,
+            lost_at,
+            last_success_nanos,
+            max_silence,
+            on_loss: Mutex::default(),
+            loss_signal: Condvar::new(),
+            log_label,
+        }
     }
 
     /// Returns whether a ping has failed in all its repetitions: the session is gone, and its locks with it.
@@ -60,11 +68,11 @@ impl Watch {
     /// time that the server allows.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        if self.silent_for() >= self.longest_silence {
+        if self.silent_for() >= self.max_silence {
             // This stays, whatever is heard later: the caller was told.
-            let _ = self.lost.set(Instant::now());
+            let _ = self.lost_at.set(Instant::now());
         }
-        self.lost.get().is_some()
+        self.lost_at.get().is_some()
     }
 
     /// Waits for at most `timeout` until the lock is lost, and returns [`is_lost`](Self::is_lost).
@@ -72,14 +80,14 @@ impl Watch {
     /// Blocks the thread. Don't call it in an async closure, whose task also sends the pings.
     pub fn lost(&self, timeout: Duration) -> bool {
         let start = Instant::now();
-        let mut waiting = self.lock();
+        let mut on_loss = self.lock();
         loop {
             let left = timeout.saturating_sub(start.elapsed());
             if self.is_lost() || left.is_zero() {
                 return self.is_lost();
             }
             let left = left.min(self.time_until_expiry());
-            waiting = self.loss.wait_timeout(waiting, left).unwrap_or_else(PoisonError::into_inner).0;
+            on_loss = self.loss_signal.wait_timeout(on_loss, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
@@ -89,96 +97,98 @@ impl Watch {
     /// another session.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
-        self.start.elapsed().saturating_sub(Duration::from_nanos(self.heard.load(Ordering::Relaxed)))
+        self.start.elapsed().saturating_sub(Duration::from_nanos(self.last_success_nanos.load(Ordering::Relaxed)))
     }
 
     pub(crate) fn lost_for(&self) -> Option<Duration> {
-        self.is_lost().then(|| self.lost.get().map(Instant::elapsed)).flatten()
+        self.is_lost().then(|| self.lost_at.get().map(Instant::elapsed)).flatten()
     }
 
     pub(crate) fn time_until_expiry(&self) -> Duration {
-        self.longest_silence.saturating_sub(self.silent_for())
+        self.max_silence.saturating_sub(self.silent_for())
     }
 
     /// Calls `callback` at once if the lock is already lost.
     pub(crate) fn on_loss(&self, callback: Callback) {
         let mut on_loss = self.lock();
-        if self.lost.get().is_some() {
+        if self.lost_at.get().is_some() {
             drop(on_loss);
-            self.call(callback);
+            self.run_callback(callback);
         } else {
             *on_loss = Some(callback);
         }
     }
 
-    /// Pings until the sender of `watching` sends a last message or is dropped, or the lock is lost. A ping returns
-    /// whether the lock is held. Returns the message.
+    /// Pings until the sender of `stop_receiver` sends a last message or is dropped, or the lock is lost. A ping
+    /// returns whether the lock is held. Returns the message.
     pub(crate) fn ping_while<M, E: Display>(
         &self,
         interval: Duration,
-        watching: &Receiver<M>,
+        stop_receiver: &Receiver<M>,
         mut ping: impl FnMut() -> Result<bool, E>,
     ) -> Option<M> {
         // Also if `ping` panics: then the pings have ended.
-        let lost = scopeguard::guard((), |()| self.lose());
-        let last = loop {
+        let mark_lost_on_drop = scopeguard::guard((), |()| self.mark_lost());
+        let message = loop {
             let sent = self.elapsed();
-            if !self.note_response(sent, ping()) {
+            if !self.record_response(sent, ping()) {
                 return None;
             }
-            match watching.recv_timeout(interval.max(SHORTEST_INTERVAL)) {
+            match stop_receiver.recv_timeout(interval.max(SHORTEST_INTERVAL)) {
                 Err(RecvTimeoutError::Timeout) => {}
-                last => break last.ok(),
+                message => break message.ok(),
             }
         };
         if !self.is_lost() {
-            ScopeGuard::into_inner(lost);
+            ScopeGuard::into_inner(mark_lost_on_drop);
         }
-        last
+        message
     }
 
     /// Notes the response to a ping. Returns `false` if the lock counts as lost, which is logged.
-    pub(crate) fn note_response<E: Display>(&self, sent: Duration, holds: Result<bool, E>) -> bool {
+    pub(crate) fn record_response<E: Display>(&self, sent: Duration, holds: Result<bool, E>) -> bool {
         match holds {
             Ok(true) if !self.is_lost() => {
-                self.heard(sent);
+                self.record_success(sent);
                 return true;
             }
             Ok(true) => {
-                warn!(target: TARGET, "{}: the response to a ping came too late, so the lock counts as lost", self.of)
+                warn!(target: TARGET, "{}: the response to a ping came too late, so the lock counts as lost", self.log_label)
             }
-            Ok(false) => warn!(target: TARGET, "{}: a ping found that the lock is not held any more", self.of),
-            Err(error) => warn!(target: TARGET, "{}: a ping failed, so the lock counts as lost: {error}", self.of),
+            Ok(false) => warn!(target: TARGET, "{}: a ping found that the lock is not held any more", self.log_label),
+            Err(error) => {
+                warn!(target: TARGET, "{}: a ping failed, so the lock counts as lost: {error}", self.log_label)
+            }
         }
         false
     }
 
-    /// Returns the time since the start. Called when a ping is sent, for [`heard`](Self::heard) when it gets a
-    /// response.
+    /// Returns the time since the start. Called when a ping is sent, for [`record_success`](Self::record_success) when
+    /// it gets a response.
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    pub(crate) fn heard(&self, sent: Duration) {
-        self.heard.store(u64::try_from(sent.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(crate) fn record_success(&self, sent: Duration) {
+        self.last_success_nanos.store(u64::try_from(sent.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn lose(&self) {
+    pub(crate) fn mark_lost(&self) {
         let callback = {
             let mut on_loss = self.lock();
-            let _ = self.lost.set(Instant::now());
+            let _ = self.lost_at.set(Instant::now());
             on_loss.take()
         };
-        self.loss.notify_all();
+        self.loss_signal.notify_all();
         if let Some(callback) = callback {
-            self.call(callback);
+            self.run_callback(callback);
         }
     }
 
     /// May be called during another panic.
-    fn call(&self, callback: Callback) {
+    fn run_callback(&self, callback: Callback) {
         if catch_unwind(AssertUnwindSafe(callback)).is_err() {
-            warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.of);
+            warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.log_label);
         }
     }
 

@@ -189,8 +189,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     where
         C: Send + 'static,
     {
-        let shown = (self.active().locks().clone(), self.connection_id());
-        keep_alive::keep_alive(self, interval, shown, Self::still_holds)
+        let names_and_id = (self.active().locks().clone(), self.connection_id());
+        keep_alive::keep_alive(self, interval, names_and_id, Self::still_holds)
     }
 
     /// Returns the names, each once, in the order in which they were acquired.

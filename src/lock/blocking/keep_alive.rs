@@ -58,14 +58,14 @@ pub struct WatchedGuard<G> {
     names: Names,
     connection_id: ConnectionId,
     /// Stops the pings. `None` once they are told to stop.
-    ends: Option<Sender<End<G>>>,
+    stop_sender: Option<Sender<FinalAction<G>>>,
     thread: Option<JoinHandle<()>>,
     /// Called at the end of a drop, after which the thread may still wait for the network, with the guard.
     pub(crate) abandon: Box<dyn Fn() + Send + Sync>,
 }
 
 /// What the thread does with the guard after the last ping.
-type End<G> = Box<dyn FnOnce(G) + Send>;
+type FinalAction<G> = Box<dyn FnOnce(G) + Send>;
 
 /// Moves the guard into a thread that pings it, by `still_holds`.
 pub(crate) fn keep_alive<G>(
@@ -78,15 +78,15 @@ where
     G: DerefMut<Target: AnyConnection + Sized> + Send + 'static,
 {
     let (mut guard, watch) = ready(watch_guard::<Blocking, _, G>(guard, interval, &names, connection_id))?;
-    let (ends, ended) = mpsc::channel::<End<G>>();
+    let (stop_sender, stop_receiver) = mpsc::channel::<FinalAction<G>>();
     let pings = {
         let watch = watch.clone();
         move || {
-            let mut end = watch.ping_while(interval, &ended, || still_holds(&mut guard));
+            let mut end = watch.ping_while(interval, &stop_receiver, || still_holds(&mut guard));
             if watch.is_lost() {
                 status::mark_broken(&mut *guard);
                 // If the ping was only interrupted, the release could succeed, although the loss was reported.
-                end = end.or_else(|| ended.recv().ok());
+                end = end.or_else(|| stop_receiver.recv().ok());
                 ready(kill_own::<Blocking, _>(&mut *guard));
             }
             if let Some(end) = end {
@@ -95,8 +95,8 @@ where
         }
     };
     let thread = thread::Builder::new().name("named-lock-pings".into()).spawn(pings).expect("a thread for the pings");
-    let (ends, thread, abandon) = (Some(ends), Some(thread), Box::new(|| ()));
-    Ok(WatchedGuard { watch, names, connection_id, ends, thread, abandon })
+    let (stop_sender, thread, abandon) = (Some(stop_sender), Some(thread), Box::new(|| ()));
+    Ok(WatchedGuard { watch, names, connection_id, stop_sender, thread, abandon })
 }
 
 impl<G> WatchedGuard<G> {
@@ -177,27 +177,27 @@ impl<G> WatchedGuard<G> {
     /// Stops the pings, and has the thread `end` the guard. Returns `None` if the lock counts as lost before that is
     /// done, or if a hook of the application panicked in it.
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
-        let ended = self.stop(end);
+        let result_receiver = self.stop(end);
         loop {
-            match ended.recv_timeout(self.watch.time_until_expiry()) {
+            match result_receiver.recv_timeout(self.watch.time_until_expiry()) {
                 Err(RecvTimeoutError::Timeout) if !self.watch.is_lost() => {}
-                ended => return ended.ok(),
+                result => return result.ok(),
             }
         }
     }
 
     /// The receiver gets what `end` returns, or nothing if the thread panics, which drops the guard.
     fn stop<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Receiver<T> {
-        let (tells, ended) = mpsc::channel();
-        let end: End<G> = Box::new(move |guard| drop(tells.send(end(guard))));
-        let _ = self.ends.take().expect("pings that were not stopped").send(end);
-        ended
+        let (result_sender, result_receiver) = mpsc::channel();
+        let end: FinalAction<G> = Box::new(move |guard| drop(result_sender.send(end(guard))));
+        let _ = self.stop_sender.take().expect("pings that were not stopped").send(end);
+        result_receiver
     }
 }
 
 impl<G> Drop for WatchedGuard<G> {
     fn drop(&mut self) {
-        if self.ends.is_none() {
+        if self.stop_sender.is_none() {
             return;
         }
         if self.thread.as_ref().is_some_and(|pings| pings.thread().id() == thread::current().id()) {
@@ -239,20 +239,20 @@ where
 {
     thread::scope(|scope| {
         // Dropped when `compute` has returned or panicked, which wakes the thread.
-        let (computes, computing) = mpsc::channel::<Infallible>();
+        let (done_sender, done_receiver) = mpsc::channel::<Infallible>();
         let watch = &watch;
         let pings = scope.spawn(move || {
-            watch.ping_while(interval, &computing, || ready(ping::<Blocking, C>(conn)).map(|()| true));
+            watch.ping_while(interval, &done_receiver, || ready(ping::<Blocking, C>(conn)).map(|()| true));
             if watch.is_lost() {
                 status::mark_broken(conn);
                 // If the ping was only interrupted, the release could succeed, although the loss was reported. And
                 // after `compute`, a `KILL` is less likely to fail.
-                let _ = computing.recv();
+                let _ = done_receiver.recv();
                 ready(kill_own::<Blocking, C>(conn));
             }
         });
         let value = compute(watch);
-        drop(computes);
+        drop(done_sender);
         pings.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
         value
     })

@@ -278,8 +278,8 @@ fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -
 }
 
 /// Whether the locks were held to the end, by the outcome of the release.
-pub(crate) fn was_held(lost: Option<&NamedLockError>) -> bool {
-    matches!(lost, None | Some(NamedLockError::TransactionLeftOpen { .. }))
+pub(crate) fn was_held(release_error: Option<&NamedLockError>) -> bool {
+    matches!(release_error, None | Some(NamedLockError::TransactionLeftOpen { .. }))
 }
 
 fn restore_timeouts<C: AnyConnection>(conn: &mut C, tracker: &mut LockTracker) {

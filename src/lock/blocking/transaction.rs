@@ -30,8 +30,8 @@ where
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
-        let value = work(conn).map_err(|of_work| {
-            error = Some(of_work);
+        let value = work(conn).map_err(|work_error| {
+            error = Some(work_error);
             Error::RollbackTransaction
         });
         was_healthy = status::depth(conn).is_ok();
@@ -56,8 +56,8 @@ where
     }
     match (outcome, error) {
         (Ok(value), _) => Ok(value),
-        (Err(Error::RollbackTransaction), Some(of_work)) => Err(of_work),
-        (Err(_), Some(of_work)) if failed_to_roll_back || status::depth(conn).is_err() => Err(of_work),
-        (Err(of_diesel), _) => Err(of_diesel.into()),
+        (Err(Error::RollbackTransaction), Some(work_error)) => Err(work_error),
+        (Err(_), Some(work_error)) if failed_to_roll_back || status::depth(conn).is_err() => Err(work_error),
+        (Err(diesel_error), _) => Err(diesel_error.into()),
     }
 }

@@ -10,7 +10,7 @@ use diesel_async::{AsyncConnectionCore, AsyncMysqlConnection};
 use scopeguard::ScopeGuard;
 use tokio::{runtime, time::sleep};
 
-use super::closing::{ClosingSessions, LINGER};
+use super::closing::{CLOSE_DETECTION_TIME, ClosingSessions};
 use crate::{
     driver::{
         access::{Access, Reborrowed, Within},
@@ -78,9 +78,9 @@ where
 
 /// A connection that a section owns or borrows.
 pub(crate) trait AsyncAccess: Access<Target: AnyConnection> + Send + Sized {
-    /// Disposes of a closed connection. With `lingers`, an owned one keeps its place in its pool until the server has
-    /// noticed.
-    fn discard(self, _lingers: bool) {}
+    /// Disposes of a closed connection. With `keeps_pool_slot`, an owned one keeps its place in its pool until the
+    /// server has noticed.
+    fn discard(self, _keeps_pool_slot: bool) {}
 }
 
 impl<C: AnyConnection> AsyncAccess for &mut C {}
@@ -90,12 +90,12 @@ impl<O: Send + ?Sized, C: AnyConnection, G: FnMut(&mut O) -> &mut C + Send> Asyn
 impl<P: AsyncAccess> AsyncAccess for Reborrowed<'_, P> {}
 
 impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
-    fn discard(self, lingers: bool) {
+    fn discard(self, keeps_pool_slot: bool) {
         // Outside a runtime, some pools panic when a connection is dropped.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
-        if lingers && let Ok(runtime) = runtime::Handle::try_current() {
+        if keeps_pool_slot && let Ok(runtime) = runtime::Handle::try_current() {
             runtime.spawn(async move {
-                sleep(LINGER).await;
+                sleep(CLOSE_DETECTION_TIME).await;
                 drop(conn);
             });
         }
@@ -104,18 +104,18 @@ impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
 
 /// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within
 /// a second.
-fn mark_and_close<H: Handle>(conn: &mut H, end: fn(&mut H)) {
+fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
     let close = |conn: &mut H| {
         status::mark_broken(conn.conn());
-        end(conn);
+        disconnect(conn);
     };
     if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
         // A hook of the application has panicked, or the `to_connection` of `run_within`.
-        let silently = || {
+        let close_without_hooks = || {
             status::silence(conn.conn());
             close(conn);
         };
-        let _ = catch_unwind(AssertUnwindSafe(silently));
+        let _ = catch_unwind(AssertUnwindSafe(close_without_hooks));
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// A server checks once a second whether the client of a waiting session is still there.
-pub(super) const LINGER: Duration = Duration::from_millis(1200);
+pub(super) const CLOSE_DETECTION_TIME: Duration = Duration::from_millis(1200);
 
 /// How many sessions a pool may have beyond its size.
 const MAX_CLOSING: usize = 16;
@@ -30,7 +30,7 @@ impl ClosingSessions {
 
     fn recent(&self) -> MutexGuard<'_, Vec<Instant>> {
         let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        closed.retain(|time| time.elapsed() < LINGER);
+        closed.retain(|time| time.elapsed() < CLOSE_DETECTION_TIME);
         closed
     }
 }

@@ -63,7 +63,7 @@ pub struct WatchedGuard<G> {
     names: Names,
     connection_id: ConnectionId,
     /// Dropped to stop the pings.
-    stops: oneshot::Sender<()>,
+    stop_sender: oneshot::Sender<()>,
     task: JoinHandle<G>,
 }
 
@@ -82,42 +82,42 @@ pub(crate) async fn keep_alive<G: Watchable>(
     let loss = Arc::new(Notify::new());
     let notified = loss.clone();
     watch.on_loss(Box::new(move || notified.notify_waiters()));
-    let (stops, stopped) = oneshot::channel();
-    let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval.max(SHORTEST_INTERVAL), stopped));
-    Ok(WatchedGuard { watch, loss, names, connection_id, stops, task })
+    let (stop_sender, stop_receiver) = oneshot::channel();
+    let task = tokio::spawn(ping_until_stopped(guard, watch.clone(), interval.max(SHORTEST_INTERVAL), stop_receiver));
+    Ok(WatchedGuard { watch, loss, names, connection_id, stop_sender, task })
 }
 
 async fn ping_until_stopped<G: Watchable>(
     mut guard: G,
     watch: Arc<Watch>,
     interval: Duration,
-    mut stopped: oneshot::Receiver<()>,
+    mut stop_receiver: oneshot::Receiver<()>,
 ) -> G {
     // Also if a ping panics: then the pings have ended.
-    let lost = scopeguard::guard(watch.clone(), |watch| watch.lose());
+    let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
     let mut is_stopped = false;
-    while is_heard(&mut guard, &watch).await {
-        if timeout(interval, &mut stopped).await.is_ok() {
+    while ping_once(&mut guard, &watch).await {
+        if timeout(interval, &mut stop_receiver).await.is_ok() {
             is_stopped = true;
             if !watch.is_lost() {
-                scopeguard::ScopeGuard::into_inner(lost);
+                scopeguard::ScopeGuard::into_inner(mark_lost_on_drop);
                 return guard;
             }
             break;
         }
     }
-    drop(lost);
+    drop(mark_lost_on_drop);
     // Later, a `KILL` is less likely to fail.
     if !is_stopped {
-        let _ = stopped.await;
+        let _ = stop_receiver.await;
     }
     guard.active().kill().await;
     guard
 }
 
-async fn is_heard<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
+async fn ping_once<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
     let sent = watch.elapsed();
-    watch.note_response(sent, guard.active().still_holds().await)
+    watch.record_response(sent, guard.active().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {
@@ -176,7 +176,7 @@ impl<G> WatchedGuard<G> {
     /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping, or if the runtime of the
     /// pings has been shut down. The guard was dropped at that moment.
     pub async fn into_guard(self) -> G {
-        drop(self.stops);
+        drop(self.stop_sender);
         match self.task.await {
             Ok(guard) => guard,
             Err(failed) => match failed.try_into_panic() {
@@ -227,8 +227,8 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);
         let response = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
-        if !watch.note_response(sent, finished(pinged, response)) {
-            watch.lose();
+        if !watch.record_response(sent, finished(pinged, response)) {
+            watch.mark_lost();
             status::mark_broken(conn);
             // If the ping was only interrupted, the release could succeed, although the loss was reported.
             kill_own::<Nonblocking, C>(conn).await;

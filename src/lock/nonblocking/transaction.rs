@@ -54,9 +54,9 @@ where
             }
             Ok(value)
         }
-        Err(of_work) => {
+        Err(work_error) => {
             roll_back(conn).await?;
-            Err(of_work)
+            Err(work_error)
         }
     }
 }
