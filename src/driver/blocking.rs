@@ -122,13 +122,13 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 fn query<C: AnyConnection, S: Statement, E>(
     conn: &mut C,
     statement: &S,
-    explain: impl FnOnce(&mut C, Error) -> E,
+    map_error: impl FnOnce(&mut C, Error) -> E,
 ) -> Result<S::Response, E>
 where
     Mysql: QueryMetadata<S::SqlType>,
     Mariadb: QueryMetadata<S::SqlType>,
 {
-    let send = |conn: &mut C| first_row(conn, statement).map_err(|error| explain(conn, error));
+    let send = |conn: &mut C| first_row(conn, statement).map_err(|error| map_error(conn, error));
     let row = if statement.is_cached() { cache::clear_on_error(conn, send) } else { hook::ignore_failure(conn, send) };
     row.map(|row| statement.read(row))
 }

@@ -10,7 +10,7 @@ use super::connection::AnyConnection;
 
 const POOLS: [&str; 4] = ["r2d2", "bb8", "deadpool", "mobc"];
 /// The crates whose pools, managers and connections act on the mark. With diesel-async 0.9, mobc does not.
-const HEEDING_MARK: [&str; 6] = ["r2d2", "bb8", "deadpool", "diesel", "diesel_async", "diesel_named_lock"];
+const CRATES_THAT_CLOSE_BROKEN: [&str; 6] = ["r2d2", "bb8", "deadpool", "diesel", "diesel_async", "diesel_named_lock"];
 
 /// What becomes of a connection that is marked broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Pooling {
     pub(crate) fn of<C>() -> Self {
         if !crates::<C>().any(|name| POOLS.contains(&name)) {
             Self::Plain
-        } else if crates::<C>().all(|name| HEEDING_MARK.contains(&name)) {
+        } else if crates::<C>().all(|name| CRATES_THAT_CLOSE_BROKEN.contains(&name)) {
             Self::HeedsMark
         } else {
             Self::MayIgnoreMark

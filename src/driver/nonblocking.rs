@@ -50,19 +50,23 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.remember(&query);
         let limit = response_limit(handle.conn());
         let row = first_row(handle.conn(), query);
-        let response =
-            in_time(statement.wait(), limit, row).await.and_then(|(responded, row)| match responded == nonce {
+        let response = await_response(statement.wait(), limit, row).await.and_then(|(returned_nonce, row)| {
+            match returned_nonce == nonce {
                 true => Ok(statement.read(row)),
                 false => Err(OutOfSync::OtherResponse.into()),
-            });
+            }
+        });
         response.inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
     async fn execute<S: Sql + 'static>(handle: &mut H, statement: S) -> QueryResult<()> {
         let limit = response_limit(handle.conn());
-        let executed =
-            in_time(Duration::ZERO, limit, handle.conn().execute_returning_count(C::Backend::statement(statement)))
-                .await;
+        let executed = await_response(
+            Duration::ZERO,
+            limit,
+            handle.conn().execute_returning_count(C::Backend::statement(statement)),
+        )
+        .await;
         executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
@@ -166,10 +170,14 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
 
 /// Awaits the response to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a
 /// process that was suspended still gets the second, to read a response that has arrived.
-async fn in_time<T>(wait: Duration, limit: Duration, response: impl Future<Output = QueryResult<T>>) -> QueryResult<T> {
-    const LAST: Duration = Duration::from_secs(1);
+async fn await_response<T>(
+    wait: Duration,
+    limit: Duration,
+    response: impl Future<Output = QueryResult<T>>,
+) -> QueryResult<T> {
+    const GRACE: Duration = Duration::from_secs(1);
     let mut response = pin!(response);
-    for part in [wait + limit - LAST, LAST] {
+    for part in [wait + limit - GRACE, GRACE] {
         if let Ok(response) = timeout(part, &mut response).await {
             return response;
         }
@@ -187,8 +195,8 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_was_stopped_still_reads_what_has_arrived() {
-        let response = in_time(Duration::ZERO, RESPONSE_LIMIT, async {
+    async fn a_suspended_process_still_reads_a_response_that_has_arrived() {
+        let response = await_response(Duration::ZERO, RESPONSE_LIMIT, async {
             sleep(ROUND_TRIP).await;
             advance(10 * RESPONSE_LIMIT).await;
             sleep(ROUND_TRIP).await;
@@ -198,8 +206,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_server_is_given_up() {
-        let response = in_time(Duration::ZERO, RESPONSE_LIMIT, async {
+    async fn a_missing_response_times_out_as_out_of_sync() {
+        let response = await_response(Duration::ZERO, RESPONSE_LIMIT, async {
             sleep(2 * RESPONSE_LIMIT).await;
             Ok(())
         });

@@ -143,10 +143,10 @@ type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
 /// connection also costs these 20 ms, because Diesel does not tell the two apart.
 pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
-    const AT_ONCE: u32 = 3;
+    const WITHOUT_PAUSE: u32 = 3;
     const STEP: Duration = Duration::from_micros(150);
 
-    (1..ATTEMPTS).map(|failed| STEP * failed.saturating_sub(AT_ONCE))
+    (1..ATTEMPTS).map(|failed| STEP * failed.saturating_sub(WITHOUT_PAUSE))
 }
 
 pub(crate) struct Attempts {
@@ -217,7 +217,7 @@ mod tests {
 
     /// Without a pause, all attempts lie within the time of a few interrupts.
     #[test]
-    fn attempts_follow_at_once_at_first_and_then_at_growing_intervals_of_twenty_milliseconds_in_all() {
+    fn pauses_start_at_zero_and_grow_to_about_twenty_milliseconds_in_total() {
         let pauses: Vec<_> = pauses().collect();
         assert_eq!(pauses.len(), 19);
         assert!(pauses[..3].iter().all(Duration::is_zero), "{pauses:?}");
@@ -227,12 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn the_error_that_is_told_in_the_end_is_the_first() {
+    fn the_first_error_is_returned_after_the_last_attempt() {
         let error = |text: &str| Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new(text.to_owned()));
         let mut attempts = Attempts::new();
         let mut failed = |text| attempts.next_pause(error(text));
         failed("the cause").unwrap();
-        let told = std::iter::repeat_with(|| failed("a consequence")).find_map(Result::err);
-        assert_eq!(told.expect("the attempts are bounded").to_string(), "the cause");
+        let reported = std::iter::repeat_with(|| failed("a consequence")).find_map(Result::err);
+        assert_eq!(reported.expect("the attempts are bounded").to_string(), "the cause");
     }
 }

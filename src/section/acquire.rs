@@ -92,18 +92,18 @@ impl LockTracker {
         let was_in_doubt = self.in_doubt;
         let released = self.release::<D, C>(conn).await;
         // Behind a proxy, another session may hold what was acquired.
-        let stays = match released {
+        let may_still_be_held = match released {
             Err(NamedLockError::ConnectionSwapped { source, .. }) => was_in_doubt || source.is_some(),
             _ => false,
         };
-        let is_marked = D::depth(conn).is_err();
-        if (stays || is_marked) && !self.killed {
+        let is_broken = D::depth(conn).is_err();
+        if (may_still_be_held || is_broken) && !self.killed {
             self.kill::<D, C>(conn).await;
         }
         if !self.killed {
             return Err(error);
         }
-        let error = broken(error);
+        let error = into_broken(error);
         log_line::killed_session(&self.names, &error);
         Err(error)
     }
@@ -126,24 +126,24 @@ impl LockTracker {
         let mut may_upgrade = request.slots.as_deref();
         let count = self.names.as_slice().len();
         // Whether the next lock was just seen not to be free.
-        let mut is_taken = false;
+        let mut next_is_busy = false;
         while self.held < count {
             if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_expired() {
                 return Err(timed_out(self.name(self.held).clone(), request.deadline));
             }
-            let at_once = (count - self.held).min(MAX_BATCH);
+            let batch_size = (count - self.held).min(MAX_BATCH);
             // One by one, so that it is known for each lock whether an outer section holds it.
-            if at_once > 1 && !is_taken && !is_reentrant {
-                let acquired = self.get_free_locks::<D, C>(conn, at_once, request.deadline).await?;
+            if batch_size > 1 && !next_is_busy && !is_reentrant {
+                let acquired = self.acquire_free_locks::<D, C>(conn, batch_size, request.deadline).await?;
                 self.held += acquired;
-                is_taken = acquired < at_once;
+                next_is_busy = acquired < batch_size;
             } else {
                 if let Some(slots) = may_upgrade.take() {
                     self.refuse_upgrade::<D, C>(conn, slots).await?;
                 }
                 self.acquire_one::<D, C>(conn, request, is_reentrant).await?;
                 self.held += 1;
-                is_taken = false;
+                next_is_busy = false;
             }
             (self.in_doubt, self.was_not_held) = (false, false);
         }
@@ -157,7 +157,7 @@ impl LockTracker {
         is_reentrant: bool,
     ) -> Result<(), NamedLockError> {
         let index = self.held;
-        if is_reentrant && self.is_held_before::<D, C>(conn, index).await? {
+        if is_reentrant && self.is_already_held::<D, C>(conn, index).await? {
             self.borrowed.push(index);
             return Ok(());
         }
@@ -185,15 +185,15 @@ impl LockTracker {
     }
 
     /// Queried before the acquire, so that one that is interrupted leaves no doubt whose lock it is.
-    pub(super) async fn is_held_before<D: Driver<C>, C>(
+    pub(super) async fn is_already_held<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
         index: usize,
     ) -> Result<bool, NamedLockError> {
         match who_holds::<D, C>(conn, self.name(index)).await {
-            Ok(found) => {
-                self.was_not_held = !found.is_own_session();
-                self.check_session::<D, C>(conn, index, found.own_session).map(|()| found.is_own_session())
+            Ok(ownership) => {
+                self.was_not_held = !ownership.is_own_session();
+                self.check_session::<D, C>(conn, index, ownership.own_session).map(|()| ownership.is_own_session())
             }
             Err(source) => {
                 // No lock is in doubt, but the connection is.
@@ -271,18 +271,18 @@ impl LockTracker {
         name: LockName,
         deadline: Deadline,
     ) -> NamedLockError {
-        let found = match who_holds::<D, C>(conn, &name).await {
-            Ok(found) => found,
+        let ownership = match who_holds::<D, C>(conn, &name).await {
+            Ok(ownership) => ownership,
             Err(source) => {
                 return NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) };
             }
         };
-        let seen_as = found.holder.unwrap_or(found.own_session);
-        let release = ReleaseLock { name: &name, session: found.own_session.get(), seen_as };
+        let seen_as = ownership.holder.unwrap_or(ownership.own_session);
+        let release = ReleaseLock { name: &name, session: ownership.own_session.get(), seen_as };
         let source = match D::query(conn, &release).await {
             Ok(release::Response::Released | release::Response::HeldAgain) => {
                 self.in_doubt = false;
-                let (connection_id, pseudo_thread_id) = (seen_as, found.own_session);
+                let (connection_id, pseudo_thread_id) = (seen_as, ownership.own_session);
                 return NamedLockError::PseudoThreadId { name, connection_id, pseudo_thread_id };
             }
             Ok(release::Response::NotHeld | release::Response::OtherSession) => None,
@@ -292,23 +292,23 @@ impl LockTracker {
     }
 
     async fn is_holder<D: Driver<C>, C>(&self, conn: &mut C, name: &LockName) -> bool {
-        who_holds::<D, C>(conn, name).await.is_ok_and(|found| found.holder == Some(self.session))
+        who_holds::<D, C>(conn, name).await.is_ok_and(|ownership| ownership.holder == Some(self.session))
     }
 
     /// After an acquire with no clear response, the lock may be held.
     ///
     /// Release it if it was seen to be free before. Otherwise don't: it may belong to an outer section, which would
     /// then continue without its lock. Killing the session is safe for both.
-    pub(super) async fn settle<D: Driver<C>, C>(&mut self, conn: &mut C) {
+    pub(super) async fn resolve_doubt<D: Driver<C>, C>(&mut self, conn: &mut C) {
         match self.slots.clone() {
-            Some(slots) => self.settle_slots::<D, C>(conn, &slots).await,
-            None => self.settle_next::<D, C>(conn).await,
+            Some(slots) => self.resolve_slots::<D, C>(conn, &slots).await,
+            None => self.resolve_next_lock::<D, C>(conn).await,
         }
         // Only now, because a hook of the application may have panicked.
         self.in_doubt = false;
     }
 
-    async fn settle_next<D: Driver<C>, C>(&mut self, conn: &mut C) {
+    async fn resolve_next_lock<D: Driver<C>, C>(&mut self, conn: &mut C) {
         let name = self.name(self.held);
         match holds_lock::<D, C>(conn, name).await {
             Ok(false) => {}
@@ -319,7 +319,7 @@ impl LockTracker {
 }
 
 /// Returns `Broken` if the connection did not survive the error.
-fn broken(error: NamedLockError) -> NamedLockError {
+fn into_broken(error: NamedLockError) -> NamedLockError {
     match error {
         NamedLockError::Deadlock { name, source } | NamedLockError::Interrupted { name, source, .. } => {
             NamedLockError::Broken { name, source: source.unwrap_or(Error::BrokenTransactionManager) }

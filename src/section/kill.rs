@@ -48,12 +48,12 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
     name: &LockName,
 ) -> QueryResult<bool> {
     /// The longest pauses, in milliseconds: one second in total, and ten. Most sessions are gone after the first pause.
-    const REFUSED: u64 = 44;
-    const SLOW: u64 = 140;
+    const LAST_PAUSE_IF_REFUSED: u64 = 44;
+    const LAST_PAUSE: u64 = 140;
 
     let mut killed = Ok(());
-    for pause in 0..=SLOW {
-        if pause > REFUSED && killed.is_err() {
+    for pause in 0..=LAST_PAUSE {
+        if pause > LAST_PAUSE_IF_REFUSED && killed.is_err() {
             break;
         }
         D::pause(Duration::from_millis(pause)).await;
@@ -72,8 +72,8 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
             Ok(()) => Ok(()),
         };
     }
-    let stays = Box::new(format!("connection {session} still holds the lock ten seconds after `KILL`"));
-    killed.and(Err(Error::DatabaseError(DatabaseErrorKind::Unknown, stays)))
+    let message = Box::new(format!("connection {session} still holds the lock ten seconds after `KILL`"));
+    killed.and(Err(Error::DatabaseError(DatabaseErrorKind::Unknown, message)))
 }
 
 /// A Galera node without a majority refuses a plain `KILL`.

@@ -43,10 +43,10 @@ pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Returns whether the session is inside a transaction, also if raw SQL began it. `told` is the response of the
+/// Returns whether the session is inside a transaction, also if raw SQL began it. `reported` is the response of the
 /// server's variable, if the server has one.
-pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, told: Option<bool>) -> QueryResult<bool> {
-    if let Some(is_inside) = told {
+pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, reported: Option<bool>) -> QueryResult<bool> {
+    if let Some(is_inside) = reported {
         return Ok(is_inside);
     }
     match retry!(D, conn, RetryOn::UnknownError, D::execute(conn, FailInTransaction).await) {
@@ -72,8 +72,8 @@ pub(crate) async fn held_on<D: Driver<C>, C>(
 
 /// Returns whether this session holds the lock, whatever its `pseudo_thread_id`.
 pub(crate) async fn holds_lock<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<bool> {
-    let found = who_holds::<D, C>(conn, name).await?;
-    Ok(found.is_own_session() || !found.is_free() && Some(who_am_i::<D, C>(conn).await?) == found.holder)
+    let ownership = who_holds::<D, C>(conn, name).await?;
+    Ok(ownership.is_own_session() || !ownership.is_free() && Some(who_am_i::<D, C>(conn).await?) == ownership.holder)
 }
 
 /// Returns the session that holds the lock, as far as the server shows it to this account.

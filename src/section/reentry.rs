@@ -25,7 +25,7 @@ impl LockTracker {
 
     async fn borrow_names<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<bool, NamedLockError> {
         for index in 0..self.names.as_slice().len() {
-            if !self.is_held_before::<D, C>(conn, index).await? {
+            if !self.is_already_held::<D, C>(conn, index).await? {
                 return Ok(false);
             }
             self.borrowed.push(index);

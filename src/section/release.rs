@@ -35,7 +35,7 @@ impl LockTracker {
     /// Returns what was lost: a lock or a transaction. In any case, nothing is held, or the session was killed.
     pub(crate) async fn release<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         if self.in_doubt {
-            self.settle::<D, C>(conn).await;
+            self.resolve_doubt::<D, C>(conn).await;
         }
         let (rolled_back, other) = match self.roll_back::<D, C>(conn).await {
             Ok(other) => (Ok(()), other),
@@ -43,15 +43,15 @@ impl LockTracker {
         };
         let mut released = Ok(());
         while let Some(last) = self.held.checked_sub(1) {
-            let this = match other {
-                Some(other) => Err(self.explain_swap::<D, C>(conn, last, other).await),
+            let result = match other {
+                Some(other) => Err(self.handle_swap::<D, C>(conn, last, other).await),
                 None if last > 0 && self.borrowed.is_empty() && !self.killed => {
                     self.release_several::<D, C>(conn).await
                 }
                 None => self.release_one::<D, C>(conn, last).await,
             };
             self.held = self.held.min(last);
-            released = released.and(this);
+            released = released.and(result);
         }
         match (rolled_back, released) {
             (Err(left_open @ NamedLockError::TransactionLeftOpen { .. }), Err(lost)) => {
@@ -77,7 +77,7 @@ impl LockTracker {
         if self.killed || self.held == 0 || !may_be_open {
             return Ok(None);
         }
-        let rolled_back = match self.other_session::<D, C>(conn).await {
+        let rolled_back = match self.swapped_in_session::<D, C>(conn).await {
             Ok(None) if matches!(depth, Ok(1..)) => self.roll_back_known::<D, C>(conn).await.map(|()| true),
             Ok(None) => self.roll_back_unknown::<D, C>(conn).await,
             Ok(other) => return Ok(other),
@@ -104,14 +104,14 @@ impl LockTracker {
                 return Ok(());
             }
             let Err(error) = D::roll_back_innermost(conn).await else { continue };
-            let is_forgotten = D::depth(conn).is_ok_and(|left| left < depth);
+            let depth_has_fallen = D::depth(conn).is_ok_and(|left| left < depth);
             if self.outer_depth > 0 {
                 // Diesel forgets a savepoint after any error. Unless the transaction has ended, as after DDL, the outer
                 // section would commit what was written since that savepoint.
-                if !is_forgotten || self.is_in_transaction::<D, C>(conn).await? {
+                if !depth_has_fallen || self.is_in_transaction::<D, C>(conn).await? {
                     return Err(error);
                 }
-            } else if !is_forgotten {
+            } else if !depth_has_fallen {
                 // Diesel does not try its `ROLLBACK` again.
                 roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
                 D::set_no_transaction(conn);
@@ -131,8 +131,8 @@ impl LockTracker {
     }
 
     async fn is_in_transaction<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
-        let told = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
-        is_in_transaction::<D, C>(conn, told).await
+        let reported = who_holds::<D, C>(conn, self.names.first()).await?.in_transaction;
+        is_in_transaction::<D, C>(conn, reported).await
     }
 
     pub(super) async fn release_one<D: Driver<C>, C>(
@@ -160,7 +160,7 @@ impl LockTracker {
         match response {
             Ok(Response::Released) => Ok(()),
             Ok(Response::NotHeld) => Err(self.lost(index, interruption)),
-            Ok(Response::OtherSession) => self.release_elsewhere::<D, C>(conn, index).await,
+            Ok(Response::OtherSession) => self.release_after_id_change::<D, C>(conn, index).await,
             unclear => {
                 self.kill::<D, C>(conn).await;
                 Err(self.lost(index, unclear.err()))
@@ -192,15 +192,19 @@ impl LockTracker {
     }
 
     /// The session has another id: the closure has set its `pseudo_thread_id`, or swapped the connection.
-    async fn release_elsewhere<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> Result<(), NamedLockError> {
-        let found = match self.other_session::<D, C>(conn).await {
-            Ok(Some(other)) => return Err(self.explain_swap::<D, C>(conn, index, other).await),
+    async fn release_after_id_change<D: Driver<C>, C>(
+        &mut self,
+        conn: &mut C,
+        index: usize,
+    ) -> Result<(), NamedLockError> {
+        let found = match self.swapped_in_session::<D, C>(conn).await {
+            Ok(Some(other)) => return Err(self.handle_swap::<D, C>(conn, index, other).await),
             Ok(None) => who_holds::<D, C>(conn, self.name(index)).await,
             Err(source) => Err(source),
         };
         let released = match found {
             Ok(found) => {
-                self.is_called(found.own_session);
+                self.update_timeouts_session(found.own_session);
                 self.send_release::<D, C>(conn, index, found.own_session, false).await.0
             }
             Err(source) => Err(source),
@@ -224,7 +228,7 @@ impl LockTracker {
         let is_this_session = found.own_session == self.session
             || who_am_i::<D, C>(conn).await.is_ok_and(|session| session == self.session);
         if is_this_session {
-            self.is_called(found.own_session);
+            self.update_timeouts_session(found.own_session);
         }
         match found.holder == Some(self.session) {
             _ if !is_this_session => Err(self.swapped(index, found.own_session, Ok(false))),
@@ -234,14 +238,14 @@ impl LockTracker {
     }
 
     /// Returns `None` if the connection is still the one that acquired the locks. Otherwise, returns its session.
-    async fn other_session<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Option<ConnectionId>> {
+    async fn swapped_in_session<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Option<ConnectionId>> {
         let own_session = who_holds::<D, C>(conn, self.names.first()).await?.own_session;
         let is_this = own_session == self.session || who_am_i::<D, C>(conn).await? == self.session;
         Ok((!is_this).then_some(own_session))
     }
 
     /// Kills the session that the closure has swapped out, if it still holds the lock, and not for an outer section.
-    async fn explain_swap<D: Driver<C>, C>(&self, conn: &mut C, index: usize, other: ConnectionId) -> NamedLockError {
+    async fn handle_swap<D: Driver<C>, C>(&self, conn: &mut C, index: usize, other: ConnectionId) -> NamedLockError {
         let killed = match self.borrowed.contains(&index) {
             true => Ok(false),
             false => kill_holder::<D, C>(conn, self.session, self.name(index)).await,
@@ -272,7 +276,7 @@ impl LockTracker {
 
     /// The id that `CONNECTION_ID()` gives for this session, perhaps since the closure has set its `pseudo_thread_id`.
     /// The statement that restores the timeouts looks at it.
-    fn is_called(&mut self, id: ConnectionId) {
+    fn update_timeouts_session(&mut self, id: ConnectionId) {
         if let Some(timeouts) = &mut self.timeouts {
             timeouts.session = id.get();
         }

@@ -6,7 +6,7 @@ use super::{
     queries::holds_lock,
     release::release_with_retry,
     tracker::LockTracker,
-    waiting::{MYSQL_TIME_LIMIT, explain},
+    waiting::{MYSQL_TIME_LIMIT, classify_failure},
 };
 use crate::{
     driver::Driver,
@@ -23,7 +23,7 @@ impl LockTracker {
     /// Acquires the next `count` locks up to the first that is not free, and returns how many.
     ///
     /// After an error, all of them are in doubt or none: if this session does not hold the first one, none was granted.
-    pub(super) async fn get_free_locks<D: Driver<C>, C>(
+    pub(super) async fn acquire_free_locks<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
         count: usize,
@@ -46,7 +46,7 @@ impl LockTracker {
                     {
                         Ok(0)
                     }
-                    _ => Err(explain(first, deadline, failed)),
+                    _ => Err(classify_failure(first, deadline, failed)),
                 }
             }
         }
@@ -67,7 +67,7 @@ impl LockTracker {
         };
         let mut released = Ok(());
         for (index, response) in iter::zip((first..self.held).rev(), responses) {
-            let this = match response {
+            let result = match response {
                 release::Response::Released => Ok(()),
                 release::Response::NotHeld => Err(self.lost(index, interruption.take())),
                 // Held more than once, or under a pseudo id.
@@ -75,7 +75,7 @@ impl LockTracker {
                 release::Response::OtherSession => self.release_held::<D, C>(conn, index, false).await,
             };
             self.held = index;
-            released = released.and(this);
+            released = released.and(result);
         }
         released
     }

@@ -10,7 +10,7 @@ use super::{
     log_line::TARGET,
     queries::who_am_i,
     tracker::LockTracker,
-    waiting::{explain, timed_out},
+    waiting::{classify_failure, timed_out},
 };
 use crate::{
     driver::{
@@ -33,7 +33,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// The longest of the growing pauses, in milliseconds, for another session that passes the turnstile. They add up to a
 /// second, but most sessions have passed after the first.
-const LONGEST_PASSAGE: u64 = 44;
+const LONGEST_TURNSTILE_PAUSE: u64 = 44;
 
 impl LockTracker {
     /// Acquires this many slots, any of them.
@@ -60,7 +60,9 @@ impl LockTracker {
             Response::UnderPseudoId => {
                 return Err(self.refuse_pseudo_id::<D, C>(conn, slots.turnstile().clone(), request.deadline).await);
             }
-            Response::SlotOnly(_) | Response::Unclear => return Err(interrupted(slots.turnstile(), request.deadline)),
+            Response::SlotWithoutTurnstile(_) | Response::Unclear => {
+                return Err(interrupted(slots.turnstile(), request.deadline));
+            }
         };
         self.take_slots::<D, C>(conn, slots, wanted, request.deadline, pause).await?;
         (self.in_doubt, self.was_not_held) = (false, false);
@@ -78,11 +80,11 @@ impl LockTracker {
         self.names = Names::One(slots.turnstile().clone());
         self.slots = Some(slots.clone());
         let is_last = wanted == 1;
-        let mut pauses = (1..=LONGEST_PASSAGE).map(Duration::from_millis);
+        let mut pauses = (1..=LONGEST_TURNSTILE_PAUSE).map(Duration::from_millis);
         let Entered { response, session, beyond } = loop {
             self.in_doubt = true;
             let entered = try_to_enter::<D, C>(conn, slots, is_last).await;
-            let entered = entered.map_err(|failed| explain(slots.turnstile(), deadline, failed))?;
+            let entered = entered.map_err(|failed| classify_failure(slots.turnstile(), deadline, failed))?;
             if entered.response != Response::Busy {
                 break entered;
             }
@@ -93,22 +95,24 @@ impl LockTracker {
             match query_with_retry::<D, C, _>(conn, &IsAnyFree(slots)).await {
                 Ok(true) => D::pause(pause).await,
                 Ok(false) => break entered,
-                Err(error) => return Err(explain(slots.turnstile(), deadline, Failed { number: None, error })),
+                Err(error) => {
+                    return Err(classify_failure(slots.turnstile(), deadline, Failed { number: None, error }));
+                }
             }
         };
         if let Some(other) = beyond {
-            warn_of_more(slots, other);
+            warn_of_extra_slot(slots, other);
         }
         self.session = session;
         match response {
             Response::Slot(slot) => {
                 self.held = usize::from(!is_last);
-                self.append(slots.slots()[slot].clone());
-                self.hold_next(slots, is_last);
+                self.set_next_name(slots.slots()[slot].clone());
+                self.record_slot(slots, is_last);
             }
             Response::Full => self.held = 1,
             Response::Busy | Response::HeldBefore => {}
-            Response::UnderPseudoId | Response::SlotOnly(_) | Response::Unclear => return Ok(response),
+            Response::UnderPseudoId | Response::SlotWithoutTurnstile(_) | Response::Unclear => return Ok(response),
         }
         self.in_doubt = false;
         Ok(response)
@@ -123,30 +127,31 @@ impl LockTracker {
         deadline: Deadline,
         mut pause: Duration,
     ) -> Result<(), NamedLockError> {
-        let mut turn = 0;
+        let mut round = 0;
         while self.slots.is_some() {
             // The turnstile is held, too.
             let is_last = self.held == wanted;
-            let mut others: Vec<_> = (0..slots.slots().len()).filter(|&slot| !self.has(&slots.slots()[slot])).collect();
+            let mut candidates: Vec<_> =
+                (0..slots.slots().len()).filter(|&slot| !self.is_recorded_as_held(&slots.slots()[slot])).collect();
             // Another one is awaited each time.
-            let first = turn % others.len();
-            others.rotate_left(first);
-            let awaited = &slots.slots()[others[0]];
+            let first = round % candidates.len();
+            candidates.rotate_left(first);
+            let awaited = &slots.slots()[candidates[0]];
             if !pause.is_zero() && deadline.has_passed() {
                 return Err(timed_out(awaited.clone(), deadline));
             }
             (self.in_doubt, self.was_not_held) = (true, true);
             let pause_now = deadline.at_most(pause).as_secs_f64();
-            let query = TakeSlot { slots, others: &others, pause: pause_now, is_last };
+            let query = TakeSlot { slots, candidates: &candidates, pause: pause_now, is_last };
             let (response, session) =
-                D::query_diagnosed(conn, &query).await.map_err(|failed| explain(awaited, deadline, failed))?;
+                D::query_diagnosed(conn, &query).await.map_err(|failed| classify_failure(awaited, deadline, failed))?;
             match response {
                 Response::Slot(slot) => {
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
-                    self.hold_next(slots, is_last);
+                    self.record_slot(slots, is_last);
                     pause = Duration::ZERO;
                 }
-                Response::SlotOnly(slot) => {
+                Response::SlotWithoutTurnstile(slot) => {
                     // A proxy has released the turnstile in vain in another session, which may hold the slot.
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
                     return Err(interrupted(awaited, deadline));
@@ -155,12 +160,12 @@ impl LockTracker {
                 _ => return Err(interrupted(awaited, deadline)),
             }
             self.in_doubt = false;
-            turn += 1;
+            round += 1;
         }
         Ok(())
     }
 
-    fn has(&self, name: &LockName) -> bool {
+    fn is_recorded_as_held(&self, name: &LockName) -> bool {
         self.names.as_slice()[..self.held].contains(name)
     }
 
@@ -172,18 +177,18 @@ impl LockTracker {
         session: ConnectionId,
         deadline: Deadline,
     ) -> Result<(), NamedLockError> {
-        self.append(slot.clone());
+        self.set_next_name(slot.clone());
         self.check_response::<D, C>(conn, acquire::Response::Granted(session), deadline).await
     }
 
     /// Makes this the next name after those that are held.
-    fn append(&mut self, name: LockName) {
+    fn set_next_name(&mut self, name: LockName) {
         let held = &self.names.as_slice()[..self.held];
         self.names = held.iter().cloned().chain([name]).collect::<Vec<_>>().into();
     }
 
     /// The next name is held, a slot. `is_last`: the turnstile was released.
-    fn hold_next(&mut self, slots: &Slots, is_last: bool) {
+    fn record_slot(&mut self, slots: &Slots, is_last: bool) {
         self.held += 1;
         if is_last {
             let without = self.names.as_slice().iter().filter(|name| *name != slots.turnstile());
@@ -201,8 +206,8 @@ impl LockTracker {
         let held = self.first_held::<D, C>(conn, slots.slots(), self.session).await;
         match held {
             Ok(Some(slot)) => {
-                self.append(slots.slots()[slot].clone());
-                self.hold_next(slots, true);
+                self.set_next_name(slots.slots()[slot].clone());
+                self.record_slot(slots, true);
                 self.borrowed.push(0);
                 Ok(true)
             }
@@ -223,7 +228,7 @@ impl LockTracker {
         slots: &Slots,
     ) -> Result<bool, NamedLockError> {
         self.names = Names::One(slots.turnstile().clone());
-        let is_outer = self.is_held_before::<D, C>(conn, 0).await?;
+        let is_outer = self.is_already_held::<D, C>(conn, 0).await?;
         if is_outer {
             self.borrowed.push(0);
             self.held = 1;
@@ -261,15 +266,15 @@ impl LockTracker {
     /// After a statement with no clear response, any of the locks may be held.
     ///
     /// Those that the session did not hold before are released. Otherwise, they may belong to an outer section, as a
-    /// single lock may (see [`settle`](Self::settle)).
-    pub(super) async fn settle_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
+    /// single lock may (see [`resolve_doubt`](Self::settle)).
+    pub(super) async fn resolve_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
         let Ok(session) = who_am_i::<D, C>(conn).await else { return self.kill::<D, C>(conn).await };
         while !self.killed {
-            let others: Vec<_> = slots.all().iter().filter(|name| !self.has(name)).cloned().collect();
-            match self.first_held::<D, C>(conn, &others, session).await {
+            let in_doubt: Vec<_> = slots.all().iter().filter(|name| !self.is_recorded_as_held(name)).cloned().collect();
+            match self.first_held::<D, C>(conn, &in_doubt, session).await {
                 Ok(None) => break,
                 Ok(Some(index)) if self.was_not_held && session == self.session => {
-                    self.append(others[index].clone());
+                    self.set_next_name(in_doubt[index].clone());
                     self.held += 1;
                 }
                 _ => self.kill::<D, C>(conn).await,
@@ -298,7 +303,7 @@ fn interrupted(name: &LockName, deadline: Deadline) -> NamedLockError {
     NamedLockError::Interrupted { name: name.clone(), waited: deadline.elapsed(), source: None }
 }
 
-fn warn_of_more(slots: &Slots, session: ConnectionId) {
+fn warn_of_extra_slot(slots: &Slots, session: ConnectionId) {
     let (beyond, count, connection) = (&slots.beyond, slots.slots().len(), session.get());
     warn!(
         target: TARGET, connection;

@@ -15,7 +15,7 @@ use crate::{
         blocking::ready,
         test_doubles::{
             model_server::WAIT_TIMEOUT,
-            script::{Exchange, OTHER, OWN, Play, Plays, Script, explore},
+            script::{Exchange, FakeConnection, FakeDriver, Faults, OTHER, OWN, explore},
         },
     },
     error::NamedLockError,
@@ -27,12 +27,12 @@ use crate::{
 
 /// Who holds the lock before the section begins.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Before {
+enum PriorHolder {
     Nobody,
     OuterSection,
     Elsewhere,
     /// Elsewhere, until this session has requested it once.
-    Passing,
+    BrieflyElsewhere,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ struct Case {
     timeout: Timeout,
     reentrant: bool,
     idle_limit: bool,
-    before: Before,
+    before: PriorHolder,
     /// The lock of which `before` tells.
     held: &'static str,
     /// The lock that a proxy requests in a second session.
@@ -55,7 +55,7 @@ const PLAIN: Case = Case {
     timeout: Timeout::After(Duration::from_secs(3600)),
     reentrant: false,
     idle_limit: false,
-    before: Before::Nobody,
+    before: PriorHolder::Nobody,
     held: "a",
     proxied: None,
     slots: None,
@@ -66,24 +66,24 @@ const MANY: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k",
 
 const CASES: [Case; 20] = [
     PLAIN,
-    Case { before: Before::OuterSection, ..PLAIN },
-    Case { before: Before::Elsewhere, ..PLAIN },
-    Case { timeout: Timeout::After(Duration::from_millis(3_600_500)), before: Before::Elsewhere, ..PLAIN },
-    Case { timeout: Timeout::After(Duration::ZERO), before: Before::Elsewhere, ..PLAIN },
-    Case { timeout: Timeout::Never, before: Before::Elsewhere, ..PLAIN },
+    Case { before: PriorHolder::OuterSection, ..PLAIN },
+    Case { before: PriorHolder::Elsewhere, ..PLAIN },
+    Case { timeout: Timeout::After(Duration::from_millis(3_600_500)), before: PriorHolder::Elsewhere, ..PLAIN },
+    Case { timeout: Timeout::After(Duration::ZERO), before: PriorHolder::Elsewhere, ..PLAIN },
+    Case { timeout: Timeout::Never, before: PriorHolder::Elsewhere, ..PLAIN },
     Case { reentrant: true, ..PLAIN },
-    Case { reentrant: true, before: Before::OuterSection, ..PLAIN },
+    Case { reentrant: true, before: PriorHolder::OuterSection, ..PLAIN },
     Case { names: &["a", "b"], ..PLAIN },
-    Case { names: &["a", "b"], reentrant: true, before: Before::OuterSection, ..PLAIN },
+    Case { names: &["a", "b"], reentrant: true, before: PriorHolder::OuterSection, ..PLAIN },
     Case { idle_limit: true, ..PLAIN },
-    Case { names: &["a", "b"], before: Before::Elsewhere, held: "b", ..PLAIN },
-    Case { names: &["a", "b"], before: Before::OuterSection, held: "b", ..PLAIN },
-    Case { names: &["a", "b", "c"], before: Before::Elsewhere, held: "b", ..PLAIN },
-    Case { names: &["a", "b", "c"], before: Before::OuterSection, ..PLAIN },
+    Case { names: &["a", "b"], before: PriorHolder::Elsewhere, held: "b", ..PLAIN },
+    Case { names: &["a", "b"], before: PriorHolder::OuterSection, held: "b", ..PLAIN },
+    Case { names: &["a", "b", "c"], before: PriorHolder::Elsewhere, held: "b", ..PLAIN },
+    Case { names: &["a", "b", "c"], before: PriorHolder::OuterSection, ..PLAIN },
     Case { names: &MANY, ..PLAIN },
-    Case { names: &MANY, before: Before::OuterSection, held: "k", ..PLAIN },
-    Case { names: &MANY, before: Before::Elsewhere, held: "l", ..PLAIN },
-    Case { names: &["a", "b"], proxied: Some("a"), before: Before::Elsewhere, held: "b", ..PLAIN },
+    Case { names: &MANY, before: PriorHolder::OuterSection, held: "k", ..PLAIN },
+    Case { names: &MANY, before: PriorHolder::Elsewhere, held: "l", ..PLAIN },
+    Case { names: &["a", "b"], proxied: Some("a"), before: PriorHolder::Elsewhere, held: "b", ..PLAIN },
     Case { names: &MANY, proxied: Some("l"), ..PLAIN },
 ];
 
@@ -99,15 +99,15 @@ impl Case {
     /// The lock that somebody holds before the section begins.
     fn held_before(&self) -> Option<(&'static str, ConnectionId)> {
         match self.before {
-            Before::Nobody => None,
-            Before::OuterSection => Some((self.held, OWN)),
-            Before::Elsewhere | Before::Passing => Some((self.held, OTHER)),
+            PriorHolder::Nobody => None,
+            PriorHolder::OuterSection => Some((self.held, OWN)),
+            PriorHolder::Elsewhere | PriorHolder::BrieflyElsewhere => Some((self.held, OTHER)),
         }
     }
 }
 
 #[derive(Debug)]
-enum Ended {
+enum Outcome {
     NotRun(NamedLockError),
     Ran(Option<NamedLockError>),
     Panicked,
@@ -137,27 +137,27 @@ const WORKS: [Work; 8] = [
 
 impl Work {
     /// Whether this is what the caller is to be told, if the session lives to the end.
-    fn is_told_by(self, error: Option<&NamedLockError>) -> bool {
+    fn is_reported_by(self, error: Option<&NamedLockError>) -> bool {
         match (self, error) {
-            (Self::Nothing | Self::MarksBroken | Self::LocksOnceMore, told) => told.is_none(),
+            (Self::Nothing | Self::MarksBroken | Self::LocksOnceMore, reported) => reported.is_none(),
             (Self::LeavesTransactions(levels), Some(NamedLockError::TransactionLeftOpen { depth, .. })) => {
                 *depth == Some(levels)
             }
             (Self::FailsToRollBack, Some(NamedLockError::TransactionLeftOpen { depth, .. })) => depth.is_none(),
-            (Self::Unlocks, told) => matches!(told, Some(NamedLockError::Lost { .. })),
+            (Self::Unlocks, reported) => matches!(reported, Some(NamedLockError::Lost { .. })),
             _ => false,
         }
     }
 
-    fn run(self, play: &mut Play) {
-        let first = play.server.holders.get_mut("a");
+    fn run(self, conn: &mut FakeConnection) {
+        let first = conn.server.holders.get_mut("a");
         match self {
             Self::Nothing => {}
-            Self::LeavesTransactions(depth) => play.depth = depth,
-            Self::FailsToRollBack => (play.is_marked, play.server.in_transaction) = (true, true),
-            Self::MarksBroken => play.is_marked = true,
+            Self::LeavesTransactions(depth) => conn.depth = depth,
+            Self::FailsToRollBack => (conn.is_broken, conn.server.in_transaction) = (true, true),
+            Self::MarksBroken => conn.is_broken = true,
             Self::LocksOnceMore => first.into_iter().for_each(|(_, count)| *count += 1),
-            Self::Unlocks => drop(play.server.holders.remove("a")),
+            Self::Unlocks => drop(conn.server.holders.remove("a")),
             Self::Panics => resume_unwind(Box::new("the work")),
         }
     }
@@ -165,10 +165,10 @@ impl Work {
 
 /// One section as the blocking world runs it, from acquire to release, and again in a panic. Returns which of the works
 /// was run.
-fn section(play: &mut Play, case: Case, names: &Names, works: &[Work]) -> (Ended, Option<Work>) {
-    play.server.proxied = case.proxied;
-    play.server.others_pass = case.before == Before::Passing;
-    play.server.holders.extend(case.held_before().map(|(name, holder)| (name.into(), (holder, 1))));
+fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work]) -> (Outcome, Option<Work>) {
+    conn.server.proxied = case.proxied;
+    conn.server.others_release_at_once = case.before == PriorHolder::BrieflyElsewhere;
+    conn.server.holders.extend(case.held_before().map(|(name, holder)| (name.into(), (holder, 1))));
     let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_secs(60)).unwrap());
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
@@ -182,54 +182,54 @@ fn section(play: &mut Play, case: Case, names: &Names, works: &[Work]) -> (Ended
     let mut tracker = LockTracker::new(names.clone());
     let mut work = None;
     let run = || {
-        if let Err(error) = ready(tracker.acquire::<Script, Play>(play, &request)) {
-            return Ended::NotRun(error);
+        if let Err(error) = ready(tracker.acquire::<FakeDriver, FakeConnection>(conn, &request)) {
+            return Outcome::NotRun(error);
         }
-        work.insert(play.choose(works)).run(play);
-        Ended::Ran(ready(tracker.release::<Script, Play>(play)).err())
+        work.insert(conn.choose(works)).run(conn);
+        Outcome::Ran(ready(tracker.release::<FakeDriver, FakeConnection>(conn)).err())
     };
-    let ended = catch_unwind(AssertUnwindSafe(run)).unwrap_or(Ended::Panicked);
+    let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or(Outcome::Panicked);
     let clean_up = || {
-        if matches!(ended, Ended::Panicked) {
-            let _ = ready(tracker.release::<Script, Play>(play));
+        if matches!(outcome, Outcome::Panicked) {
+            let _ = ready(tracker.release::<FakeDriver, FakeConnection>(conn));
         }
-        ready(tracker.restore_timeouts::<Script, Play>(play));
+        ready(tracker.restore_timeouts::<FakeDriver, FakeConnection>(conn));
     };
     if catch_unwind(AssertUnwindSafe(clean_up)).is_err() {
-        play.is_marked = true;
-        play.silence();
-        ready(kill_own::<Script, Play>(play));
+        conn.is_broken = true;
+        conn.remove_hooks();
+        ready(kill_own::<FakeDriver, FakeConnection>(conn));
     }
-    (ended, work)
+    (outcome, work)
 }
 
 /// A session that is as it was, or is no more.
-fn assert_timeouts(play: &Play, context: impl Fn() -> String) {
-    let restored = play.server.wait_timeout.is_none_or(|seconds| seconds == WAIT_TIMEOUT);
-    assert!(restored || was_killed(play), "the timeouts stay short: {}", context());
+fn assert_timeouts(conn: &FakeConnection, context: impl Fn() -> String) {
+    let restored = conn.server.wait_timeout.is_none_or(|seconds| seconds == WAIT_TIMEOUT);
+    assert!(restored || was_killed(conn), "the timeouts stay short: {}", context());
 }
 
-fn was_killed(play: &Play) -> bool {
-    play.exchanges.contains(&Exchange::KillOwn)
+fn was_killed(conn: &FakeConnection) -> bool {
+    conn.exchanges.contains(&Exchange::KillOwn)
 }
 
 /// The lock may be held by another session, which could not be killed. Either the caller was told so, or the server had
 /// said that it granted the lock to that session.
-fn may_be_held_elsewhere(trace: &Trace<'_>, ended: &Ended) -> bool {
-    match ended {
-        Ended::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),
-        Ended::NotRun(NamedLockError::Broken { .. }) | Ended::Panicked => trace.was_granted_elsewhere(),
-        Ended::NotRun(_) => false,
+fn may_be_held_elsewhere(trace: &Trace<'_>, outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),
+        Outcome::NotRun(NamedLockError::Broken { .. }) | Outcome::Panicked => trace.was_granted_elsewhere(),
+        Outcome::NotRun(_) => false,
     }
 }
 
-fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
-    let context = || format!("{case:?}, {work:?}: {ended:?}, marked {}\n{:?}", play.is_marked, play.exchanges);
-    let is_ok = matches!(ended, Ended::Ran(None));
+fn assert_invariants(conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome) {
+    let context = || format!("{case:?}, {work:?}: {outcome:?}, marked {}\n{:?}", conn.is_broken, conn.exchanges);
+    let is_ok = matches!(outcome, Outcome::Ran(None));
     for name in case.names {
-        let trace = Trace { name, exchanges: &play.exchanges };
-        let is_gone = was_killed(play) || play.server.is_own_session_gone;
-        let killed = play.is_marked && (is_gone || may_be_held_elsewhere(&trace, ended));
+        let trace = Trace { name, exchanges: &conn.exchanges };
+        let is_gone = was_killed(conn) || conn.server.is_own_session_gone;
+        let killed = conn.is_broken && (is_gone || may_be_held_elsewhere(&trace, outcome));
         assert!(trace.is_known_to_be_free() || killed || trace.is_outer(), "`{name}` may leak: {}", context());
         // Not every slot is acquired.
         let is_in_use = case.slots.is_none() || trace.was_granted();
@@ -240,12 +240,12 @@ fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
         );
 
         let mut granted = false;
-        for exchange in play.exchanges.iter().filter(|exchange| trace.is_of(exchange)) {
+        for exchange in conn.exchanges.iter().filter(|exchange| trace.concerns(exchange)) {
             use acquire::Response::{Granted, GrantedUnderPseudoId};
             granted |= match (trace.acquire_response(exchange), exchange) {
                 (Some(response), _) => matches!(response, Some(Granted(_) | GrantedUnderPseudoId)),
                 // What is held after that was not held before.
-                (None, Exchange::WhoHolds(_, Some(found))) => !found.is_own_session(),
+                (None, Exchange::WhoHolds(_, Some(ownership))) => !ownership.is_own_session(),
                 _ => false,
             };
             assert!(
@@ -256,107 +256,116 @@ fn assert_promise(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
         }
     }
     // Timeouts that can't be restored cost the session, after the release.
-    assert!(!is_ok || !was_killed(play) || case.idle_limit, "killed, and yet Ok: {}", context());
-    let first = play.exchanges.iter().find(|exchange| matches!(exchange, Exchange::WhoHolds(..)));
-    let is_outer = matches!(first, Some(Exchange::WhoHolds(_, Some(found))) if found.is_own_session());
+    assert!(!is_ok || !was_killed(conn) || case.idle_limit, "killed, and yet Ok: {}", context());
+    let first = conn.exchanges.iter().find(|exchange| matches!(exchange, Exchange::WhoHolds(..)));
+    let is_outer = matches!(first, Some(Exchange::WhoHolds(_, Some(ownership))) if ownership.is_own_session());
     if case.reentrant && is_outer && case.names.len() == 1 {
         assert!(
-            !play.exchanges.contains(&Exchange::KillOther),
+            !conn.exchanges.contains(&Exchange::KillOther),
             "killed the session of an outer section: {}",
             context()
         );
     }
 
-    assert_timeouts(play, context);
+    assert_timeouts(conn, context);
 
     let rolled_back =
-        play.exchanges.iter().position(|exchange| matches!(exchange, Exchange::RollBack { succeeded: true }));
-    if let Ended::Ran(Some(NamedLockError::TransactionLeftOpen { .. })) = ended {
+        conn.exchanges.iter().position(|exchange| matches!(exchange, Exchange::RollBack { succeeded: true }));
+    if let Outcome::Ran(Some(NamedLockError::TransactionLeftOpen { .. })) = outcome {
         // A turnstile is released before the closure runs.
         let is_turnstile = |name: &str| case.slots.is_some() && name == case.names[0];
-        let released = play
+        let released = conn
             .exchanges
             .iter()
             .position(|exchange| matches!(exchange, Exchange::Release(name, _) if !is_turnstile(name)));
         assert!(rolled_back.is_some() && released.is_none_or(|at| rolled_back < Some(at)), "{}", context());
     }
-    if let (Some(Work::LeavesTransactions(_) | Work::FailsToRollBack), Ended::Ran(None)) = (work, ended) {
+    if let (Some(Work::LeavesTransactions(_) | Work::FailsToRollBack), Outcome::Ran(None)) = (work, outcome) {
         panic!("an open transaction was not told: {}", context());
     }
-    let was_marked = matches!(work, Some(Work::FailsToRollBack | Work::MarksBroken));
-    assert!(!was_marked || play.is_marked, "Diesel's mark is gone: {}", context());
+    let was_broken = matches!(work, Some(Work::FailsToRollBack | Work::MarksBroken));
+    assert!(!was_broken || conn.is_broken, "Diesel's mark is gone: {}", context());
 }
 
-fn run_all(plays: Plays, limit: fn(&Case) -> usize, check: impl Fn(&Play, Case, Option<Work>, &Ended)) -> usize {
-    run_each(&CASES, plays, limit, check)
+fn run_all(
+    faults: Faults,
+    limit: fn(&Case) -> usize,
+    check: impl Fn(&FakeConnection, Case, Option<Work>, &Outcome),
+) -> usize {
+    run_each(&CASES, faults, limit, check)
 }
 
 fn run_each(
     cases: &[Case],
-    plays: Plays,
+    faults: Faults,
     limit: fn(&Case) -> usize,
-    check: impl Fn(&Play, Case, Option<Work>, &Ended),
+    check: impl Fn(&FakeConnection, Case, Option<Work>, &Outcome),
 ) -> usize {
     let start = Instant::now();
     let mut count = 0;
     for &case in cases {
         let names = case.names();
-        count += explore(plays, limit(&case), |play| {
-            let (ended, work) = section(play, case, &names, &WORKS);
-            check(play, case, work, &ended);
+        count += explore(faults, limit(&case), |conn| {
+            let (outcome, work) = section(conn, case, &names, &WORKS);
+            check(conn, case, work, &outcome);
         });
     }
-    println!("{count} sequences of {plays:?} in {:?}", start.elapsed());
+    println!("{count} sequences of {faults:?} in {:?}", start.elapsed());
     count
 }
 
 #[test]
-fn whatever_a_server_returns_no_section_is_ok_without_a_confirmed_release_and_no_lock_leaks() {
+fn for_any_responses_no_lock_leaks_and_ok_implies_a_confirmed_release() {
     // The second statement of a wait by a fraction of a second is a longer way.
     let depth = |case: &Case| match case.timeout {
         Timeout::After(time) if time.subsec_millis() > 0 => 5,
         _ => 4,
     };
-    assert!(run_all(Plays::Anything, depth, assert_promise) > 80_000);
+    assert!(run_all(Faults::Anything, depth, assert_invariants) > 80_000);
 }
 
 /// But for a lock that was granted by a statement which then failed: nobody can tell whose it is.
 #[test]
 fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     let count = run_all(
-        Plays::Interrupts { in_a_row: 12 },
+        Faults::Interrupts { in_a_row: 12 },
         |_| 6,
-        |play, case, work, ended| {
-            assert_promise(play, case, work, ended);
+        |conn, case, work, outcome| {
+            assert_invariants(conn, case, work, outcome);
             // A query beforehand leaves no doubt.
             let has_no_response =
                 |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
-            let in_doubt = !case.reentrant && play.exchanges.iter().any(has_no_response);
+            let in_doubt = !case.reentrant && conn.exchanges.iter().any(has_no_response);
             // A connection that a proxy spreads over two sessions is not healthy.
-            let is_spread = case.proxied.is_some() && matches!(ended, Ended::NotRun(NamedLockError::Broken { .. }));
-            assert!(in_doubt || is_spread || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
-            if let Ended::Ran(error) = ended {
+            let is_spread = case.proxied.is_some() && matches!(outcome, Outcome::NotRun(NamedLockError::Broken { .. }));
+            assert!(
+                in_doubt || is_spread || !was_killed(conn),
+                "{case:?}, {work:?}: {outcome:?}\n{:?}",
+                conn.exchanges
+            );
+            if let Outcome::Ran(error) = outcome {
                 // A release that was interrupted may have been the last, so that the next response is "not held".
                 let release_was_interrupted =
-                    play.exchanges.iter().any(|exchange| matches!(exchange, Exchange::Release(_, None)));
-                let is_told = release_was_interrupted || work.is_some_and(|work| work.is_told_by(error.as_ref()));
-                assert!(is_told, "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
+                    conn.exchanges.iter().any(|exchange| matches!(exchange, Exchange::Release(_, None)));
+                let is_reported =
+                    release_was_interrupted || work.is_some_and(|work| work.is_reported_by(error.as_ref()));
+                assert!(is_reported, "{case:?}, {work:?}: {outcome:?}\n{:?}", conn.exchanges);
             }
             let mut holders: Vec<_> =
-                play.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
-            if was_killed(play) || work == Some(Work::Unlocks) {
+                conn.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
+            if was_killed(conn) || work == Some(Work::Unlocks) {
                 holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
             }
             // A proxy's second session can't be told from anybody else's, if the server's response is missing.
-            let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &play.exchanges };
-            if play.exchanges.iter().any(|exchange| proxied.acquire_response(exchange) == Some(None)) {
+            let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &conn.exchanges };
+            if conn.exchanges.iter().any(|exchange| proxied.acquire_response(exchange) == Some(None)) {
                 return;
             }
             assert_eq!(
                 holders,
                 Vec::from_iter(case.held_before()),
-                "{case:?}, {work:?}: {ended:?}\n{:?}",
-                play.exchanges
+                "{case:?}, {work:?}: {outcome:?}\n{:?}",
+                conn.exchanges
             );
         },
     );
@@ -365,55 +374,55 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
 
 /// More in a row than there are attempts.
 #[test]
-fn interruptions_beyond_every_bound_cost_the_session_but_not_the_promise() {
-    assert!(run_all(Plays::Interrupts { in_a_row: 30 }, |_| 6, assert_promise) > 25_000);
+fn invariants_hold_when_interruptions_outlast_all_retries() {
+    assert!(run_all(Faults::Interrupts { in_a_row: 30 }, |_| 6, assert_invariants) > 25_000);
 }
 
 #[test]
-fn the_second_session_of_a_proxy_that_can_not_be_killed_is_reported() {
-    let told = |names, proxied, is_told: fn(&Ended) -> bool| {
+fn a_failure_to_kill_the_second_session_of_a_proxy_is_reported() {
+    let assert_reported = |names, proxied, is_reported: fn(&Outcome) -> bool| {
         let case = Case { names, proxied: Some(proxied), ..PLAIN };
-        explore(Plays::Anything, 0, |play| {
-            play.server.refuses_kills = true;
-            let (ended, work) = section(play, case, &case.names(), &[Work::Nothing, Work::Panics]);
-            assert_promise(play, case, work, &ended);
-            assert!(play.is_marked && is_told(&ended), "{case:?}: {ended:?}\n{:?}", play.exchanges);
+        explore(Faults::Anything, 0, |conn| {
+            conn.server.refuses_kills = true;
+            let (outcome, work) = section(conn, case, &case.names(), &[Work::Nothing, Work::Panics]);
+            assert_invariants(conn, case, work, &outcome);
+            assert!(conn.is_broken && is_reported(&outcome), "{case:?}: {outcome:?}\n{:?}", conn.exchanges);
         });
     };
     use NamedLockError::{Broken, ConnectionSwapped};
-    told(&MANY, "l", |ended| matches!(ended, Ended::NotRun(Broken { .. })));
+    assert_reported(&MANY, "l", |outcome| matches!(outcome, Outcome::NotRun(Broken { .. })));
     for names in [&["a"] as &[_], &["a", "b"]] {
-        told(names, "a", |ended| {
+        assert_reported(names, "a", |outcome| {
             let is_swapped = |error: &NamedLockError| matches!(error, ConnectionSwapped { source: Some(_), .. });
-            matches!(ended, Ended::Ran(Some(error)) if is_swapped(error)) || matches!(ended, Ended::Panicked)
+            matches!(outcome, Outcome::Ran(Some(error)) if is_swapped(error)) || matches!(outcome, Outcome::Panicked)
         });
     }
 }
 
 #[test]
-fn a_section_that_nothing_befalls_is_ok() {
-    let is_granted = |case: &Case| case.before == Before::Nobody || case.reentrant;
+fn a_section_without_faults_is_ok() {
+    let is_granted = |case: &Case| case.before == PriorHolder::Nobody || case.reentrant;
     for case in CASES.into_iter().filter(|case| is_granted(case) && case.proxied.is_none()) {
-        explore(Plays::Anything, 0, |play| {
-            let (ended, _) = section(play, case, &case.names(), &[Work::Nothing]);
-            assert!(matches!(ended, Ended::Ran(None)), "{case:?}: {ended:?}");
+        explore(Faults::Anything, 0, |conn| {
+            let (outcome, _) = section(conn, case, &case.names(), &[Work::Nothing]);
+            assert!(matches!(outcome, Outcome::Ran(None)), "{case:?}: {outcome:?}");
         });
     }
 }
 
 #[test]
-fn a_lock_that_is_held_is_refused_by_its_holder() {
+fn the_error_for_a_held_lock_depends_on_its_holder() {
     let refused = |before, timeout, expected: fn(&NamedLockError) -> bool| {
-        explore(Plays::Anything, 0, |play| {
+        explore(Faults::Anything, 0, |conn| {
             let case = Case { before, timeout: Timeout::After(timeout), ..PLAIN };
-            match section(play, case, &case.names(), &[Work::Panics]).0 {
-                Ended::NotRun(error) => assert!(expected(&error), "{case:?}: {error:?}"),
+            match section(conn, case, &case.names(), &[Work::Panics]).0 {
+                Outcome::NotRun(error) => assert!(expected(&error), "{case:?}: {error:?}"),
                 other => panic!("{case:?}: {other:?}"),
             }
         });
     };
     for timeout in [Duration::ZERO, Duration::from_millis(1), Duration::from_secs(5)] {
-        refused(Before::Elsewhere, timeout, |error| matches!(error, NamedLockError::Timeout { .. }));
-        refused(Before::OuterSection, timeout, |error| matches!(error, NamedLockError::AlreadyHeld { .. }));
+        refused(PriorHolder::Elsewhere, timeout, |error| matches!(error, NamedLockError::Timeout { .. }));
+        refused(PriorHolder::OuterSection, timeout, |error| matches!(error, NamedLockError::AlreadyHeld { .. }));
     }
 }

@@ -132,7 +132,7 @@ impl LockTracker {
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
         for name in self.names.as_slice() {
             match who_holds::<D, C>(conn, name).await {
-                Ok(found) if self.is_confirmed_by(found) => {}
+                Ok(ownership) if self.is_confirmed_by(ownership) => {}
                 _ => return false,
             }
         }
@@ -142,12 +142,12 @@ impl LockTracker {
     /// Confirms only the first lock, and returns the server that it is held on.
     #[cfg(feature = "blocking")]
     pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
-        let (found, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;
-        self.is_confirmed_by(found).then_some(server)
+        let (ownership, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;
+        self.is_confirmed_by(ownership).then_some(server)
     }
 
-    fn is_confirmed_by(&self, found: LockOwnership) -> bool {
-        found.own_session == self.session && found.is_own_session() && found.in_transaction != Some(true)
+    fn is_confirmed_by(&self, ownership: LockOwnership) -> bool {
+        ownership.own_session == self.session && ownership.is_own_session() && ownership.in_transaction != Some(true)
     }
 
     /// Returns whether this session holds every lock, whatever its `pseudo_thread_id`.

@@ -64,18 +64,18 @@ async fn wait_once<D: Driver<C>, C>(
         }
     };
     match response {
-        Ok((Response::Busy, false)) => wait_by_hint::<D, C>(conn, name, deadline).await,
+        Ok((Response::Busy, false)) => wait_with_hint::<D, C>(conn, name, deadline).await,
         Ok((response, _)) => Ok(response),
         Err(failed) if failed.number == Some(MYSQL_TIME_LIMIT) && deadline.waits() => {
-            wait_beyond_limit::<D, C>(conn, name, deadline, failed).await
+            resume_after_time_limit::<D, C>(conn, name, deadline, failed).await
         }
-        Err(failed) => Err(explain(name, deadline, failed)),
+        Err(failed) => Err(classify_failure(name, deadline, failed)),
     }
 }
 
 /// The session's `max_execution_time` has ended the wait. A hint on each acquire would prevent that, but costs a
 /// section 4–5 %.
-async fn wait_beyond_limit<D: Driver<C>, C>(
+async fn resume_after_time_limit<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
@@ -83,13 +83,13 @@ async fn wait_beyond_limit<D: Driver<C>, C>(
 ) -> Result<Response, NamedLockError> {
     // The grant may have come at that very moment.
     match holds_lock::<D, C>(conn, name).await {
-        Ok(false) => wait_by_hint::<D, C>(conn, name, deadline).await,
-        _ => Err(explain(name, deadline, limited)),
+        Ok(false) => wait_with_hint::<D, C>(conn, name, deadline).await,
+        _ => Err(classify_failure(name, deadline, limited)),
     }
 }
 
 /// Waits on MySQL for as long as remains, by a time limit that overrides the session's.
-async fn wait_by_hint<D: Driver<C>, C>(
+async fn wait_with_hint<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
@@ -108,7 +108,7 @@ async fn wait_by_hint<D: Driver<C>, C>(
         Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
             timed_out(name.clone(), deadline)
         }
-        _ => explain(name, deadline, failed),
+        _ => classify_failure(name, deadline, failed),
     })
 }
 
@@ -117,7 +117,11 @@ pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
 const MYSQL_NAMED_LOCK_DEADLOCK: i32 = 3058;
 
 /// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be queried.
-pub(super) fn explain(name: &LockName, deadline: Deadline, Failed { number, error: source }: Failed) -> NamedLockError {
+pub(super) fn classify_failure(
+    name: &LockName,
+    deadline: Deadline,
+    Failed { number, error: source }: Failed,
+) -> NamedLockError {
     let name = name.clone();
     match number {
         _ if OutOfSync::is(&source) => NamedLockError::Broken { name, source },

@@ -185,21 +185,21 @@ pub(crate) enum Wait {
 }
 
 /// "For ever": 31 years. Negative timeouts mean it on MySQL only, and MariaDB's arithmetic overflows well above it.
-const LONGEST: u32 = 1_000_000_000;
+const LONGEST_WAIT: u32 = 1_000_000_000;
 
 impl Wait {
-    pub(crate) const ENDLESS: Self = Self::Seconds(LONGEST);
+    pub(crate) const ENDLESS: Self = Self::Seconds(LONGEST_WAIT);
 }
 
 impl From<Timeout> for Wait {
     /// Rounds up to the millisecond, so that a waiter never gives up too early.
     fn from(timeout: Timeout) -> Self {
-        let Timeout::After(timeout) = timeout else { return Self::Seconds(LONGEST) };
+        let Timeout::After(timeout) = timeout else { return Self::Seconds(LONGEST_WAIT) };
         let millis = timeout.as_nanos().div_ceil(1_000_000);
         match u32::try_from(millis) {
             Ok(millis) if millis % 1000 != 0 => Self::Millis(millis),
             // Beyond 49 days the fraction of a second is rounded up, too.
-            _ => Self::Seconds(u32::try_from(millis.div_ceil(1000)).map_or(LONGEST, |s| s.min(LONGEST))),
+            _ => Self::Seconds(u32::try_from(millis.div_ceil(1000)).map_or(LONGEST_WAIT, |s| s.min(LONGEST_WAIT))),
         }
     }
 }
@@ -245,33 +245,33 @@ mod tests {
 
     #[test]
     fn huge_and_endless_timeouts_are_as_long_as_the_servers_can_wait() {
-        assert_eq!(for_server(Duration::MAX), Seconds(LONGEST));
-        assert_eq!(for_server(Duration::from_secs(u64::from(LONGEST) + 1)), Seconds(LONGEST));
-        assert_eq!(Wait::from(Timeout::Never), Seconds(LONGEST));
+        assert_eq!(for_server(Duration::MAX), Seconds(LONGEST_WAIT));
+        assert_eq!(for_server(Duration::from_secs(u64::from(LONGEST_WAIT) + 1)), Seconds(LONGEST_WAIT));
+        assert_eq!(Wait::from(Timeout::Never), Seconds(LONGEST_WAIT));
     }
 
     proptest! {
         #[test]
-        fn a_server_never_waits_less_and_hardly_more(secs in 0..u64::from(LONGEST), nanos in 0..1_000_000_000u32) {
+        fn a_timeout_is_rounded_up_by_less_than_one_unit(secs in 0..u64::from(LONGEST_WAIT), nanos in 0..1_000_000_000u32) {
             let timeout = Duration::new(secs, nanos);
-            let (told, unit) = match for_server(timeout) {
+            let (sent, unit) = match for_server(timeout) {
                 Seconds(seconds) => (Duration::from_secs(seconds.into()), Duration::from_secs(1)),
                 Millis(millis) => (Duration::from_millis(millis.into()), Duration::from_millis(1)),
             };
-            prop_assert!(told >= timeout, "{told:?}");
-            prop_assert!(told - timeout < unit, "{told:?}");
+            prop_assert!(sent >= timeout, "{sent:?}");
+            prop_assert!(sent - timeout < unit, "{sent:?}");
             // Whole seconds only if they are exact to the millisecond, or too long for a limit in milliseconds.
-            let exact = told - timeout < Duration::from_millis(1);
-            prop_assert!(exact || timeout > Duration::from_millis(u32::MAX.into()), "{told:?}");
+            let exact = sent - timeout < Duration::from_millis(1);
+            prop_assert!(exact || timeout > Duration::from_millis(u32::MAX.into()), "{sent:?}");
         }
 
         #[test]
         fn a_longer_timeout_never_becomes_a_shorter_one(one: Duration, other: Duration) {
-            let told = |timeout| match for_server(timeout) {
+            let sent = |timeout| match for_server(timeout) {
                 Seconds(seconds) => u64::from(seconds) * 1000,
                 Millis(millis) => millis.into(),
             };
-            prop_assert_eq!(told(one.max(other)), told(one).max(told(other)));
+            prop_assert_eq!(sent(one.max(other)), sent(one).max(sent(other)));
         }
     }
 }

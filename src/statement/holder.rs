@@ -21,8 +21,8 @@ pub(crate) struct LockOwnership {
     /// The value of `CONNECTION_ID()`.
     pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
-    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no variable
-    /// for it.
+    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no
+    /// variable for it.
     pub(crate) in_transaction: Option<bool>,
 }
 
@@ -70,7 +70,7 @@ impl Statement for WhoHolds<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerIncarnation {
     /// Port and host.
-    place: Vec<u8>,
+    port_and_host: Vec<u8>,
     /// In seconds since 1970, by the server's clock.
     started: u64,
     seen: u64,
@@ -84,8 +84,8 @@ pub(crate) type ServerIncarnationSqlType = (Nullable<Binary>, Unsigned<BigInt>, 
 pub(crate) type ServerIncarnationRow = (Option<Vec<u8>>, u64, Option<u64>);
 
 impl ServerIncarnation {
-    pub(crate) fn read((place, started, seen): ServerIncarnationRow) -> Self {
-        Self { place: place.unwrap_or_default(), started, seen: seen.unwrap_or_default() }
+    pub(crate) fn read((port_and_host, started, seen): ServerIncarnationRow) -> Self {
+        Self { port_and_host: port_and_host.unwrap_or_default(), started, seen: seen.unwrap_or_default() }
     }
 
     /// Returns whether this is the same run as `before`, which was seen earlier.
@@ -94,7 +94,7 @@ impl ServerIncarnation {
     /// second in it. But a server that was restarted has a second after the one in which it was seen. The clock may
     /// have been set back since the start.
     pub(crate) fn is_still(&self, before: &Self) -> bool {
-        self.place == before.place && (self.started == before.started || self.started <= before.seen)
+        self.port_and_host == before.port_and_host && (self.started == before.started || self.started <= before.seen)
     }
 }
 
@@ -125,8 +125,8 @@ impl Statement for HeldOn<'_> {
     type Row = (<WhoHolds<'static> as Statement>::Row, ServerIncarnationRow);
     type Response = (LockOwnership, ServerIncarnation);
 
-    fn read(&self, (holding, server): Self::Row) -> Self::Response {
-        (self.0.read(holding), ServerIncarnation::read(server))
+    fn read(&self, (ownership, server): Self::Row) -> Self::Response {
+        (self.0.read(ownership), ServerIncarnation::read(server))
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_whose_numbers_were_used_up_is_still_the_same_run_and_one_that_was_restarted_is_not() {
+    fn an_overflow_of_the_uuid_counter_is_not_taken_for_a_restart() {
         let before = seen(1000, 5000);
         assert!(seen(1000, 5001).is_still(&before));
         assert!(seen(1003, 6000).is_still(&before));

@@ -23,7 +23,7 @@ pub(crate) enum Response {
     /// was released.
     Slot(usize),
     /// The session holds this slot now, but did not hold the turnstile that it should have released.
-    SlotOnly(usize),
+    SlotWithoutTurnstile(usize),
     /// No slot is free. The session holds the turnstile.
     Full,
     /// Another session holds the turnstile. Nothing was acquired.
@@ -41,7 +41,7 @@ const BUSY: i64 = -2;
 const UNDER_PSEUDO_ID: i64 = -3;
 
 /// More than there are attempts. Multiplies the number of the attempt.
-const SLOT_ONLY: i64 = 1000;
+const WITHOUT_TURNSTILE: i64 = 1000;
 
 /// In milliseconds: no limit to a statement that does not wait for long. The session's own `max_execution_time` may be
 /// shorter.
@@ -55,8 +55,8 @@ fn read(response: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Respons
         Some(HELD_BEFORE) => Response::HeldBefore,
         Some(BUSY) => Response::Busy,
         Some(UNDER_PSEUDO_ID) => Response::UnderPseudoId,
-        Some(number) if number < SLOT_ONLY => slot(number).map_or(Response::Unclear, Response::Slot),
-        Some(number) => slot(number / SLOT_ONLY).map_or(Response::Unclear, Response::SlotOnly),
+        Some(number) if number < WITHOUT_TURNSTILE => slot(number).map_or(Response::Unclear, Response::Slot),
+        Some(number) => slot(number / WITHOUT_TURNSTILE).map_or(Response::Unclear, Response::SlotWithoutTurnstile),
         None => Response::Unclear,
     }
 }
@@ -72,7 +72,7 @@ fn push_acquired<'b, DB: NamedLockBackend>(
     if is_last {
         out.push_sql(" * IF(RELEASE_LOCK(");
         push_name(out, turnstile)?;
-        out.push_sql(&format!(") <=> 1, 1, {SLOT_ONLY})"));
+        out.push_sql(&format!(") <=> 1, 1, {WITHOUT_TURNSTILE})"));
     }
     Ok(())
 }
@@ -165,7 +165,7 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
 pub(crate) struct TakeSlot<'a> {
     pub(crate) slots: &'a Slots,
     /// Those that this session does not hold. The first one is waited for.
-    pub(crate) others: &'a [usize],
+    pub(crate) candidates: &'a [usize],
     /// In seconds.
     pub(crate) pause: f64,
     pub(crate) is_last: bool,
@@ -174,7 +174,7 @@ pub(crate) struct TakeSlot<'a> {
 impl<DB: NamedLockBackend> QueryFragment<DB> for TakeSlot<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         out.push_sql("CAST(ELT(2 - GET_LOCK(");
-        push_name(&mut out, &self.slots.slots()[self.others[0]])?;
+        push_name(&mut out, &self.slots.slots()[self.candidates[0]])?;
         out.push_sql(", (0 /*M! + 1 */) * ");
         DB::bind::<Double, _>(&mut out, &self.pause)?;
         out.push_sql("), ");
@@ -182,7 +182,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for TakeSlot<'_> {
         out.push_sql(", CASE WHEN SLEEP((1 /*M! - 1 */) * ");
         DB::bind::<Double, _>(&mut out, &self.pause)?;
         out.push_sql(") THEN NULL");
-        push_attempts(&mut out, self.slots, self.others.iter().copied(), self.is_last)?;
+        push_attempts(&mut out, self.slots, self.candidates.iter().copied(), self.is_last)?;
         out.push_sql(") AS SIGNED), CONNECTION_ID()");
         Ok(())
     }
@@ -201,7 +201,7 @@ impl Statement for TakeSlot<'_> {
     }
 
     fn read(&self, (response, session): Self::Row) -> Self::Response {
-        (read(response, |attempt| self.others.get(attempt).copied()), ConnectionId::from_column(session))
+        (read(response, |attempt| self.candidates.get(attempt).copied()), ConnectionId::from_column(session))
     }
 }
 

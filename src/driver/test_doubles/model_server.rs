@@ -30,8 +30,8 @@ fn get_lock_for(server: &mut Server, session: ConnectionId, name: &LockName) -> 
     match server.holders.get(name.as_str()) {
         Some((holder, _)) if *holder == session => acquire::Response::HeldBefore(session),
         Some(_) => {
-            let others_pass = server.others_pass;
-            server.holders.retain(|held, _| held != name.as_str() || !others_pass);
+            let others_release_at_once = server.others_release_at_once;
+            server.holders.retain(|held, _| held != name.as_str() || !others_release_at_once);
             acquire::Response::Busy
         }
         None => {
@@ -70,15 +70,15 @@ const ACQUIRE: [acquire::Response; 6] = [
 
 /// For each statement: what a correct server does, the wrong responses, and what the trace records.
 macro_rules! scripted {
-    ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $respond:expr, $lies:expr, $exchange:expr;)*) => {$(
+    ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $respond:expr, $forged_responses:expr, $exchange:expr;)*) => {$(
         impl Scripted for $statement {
             fn respond(&$self, $server: &mut Server) -> Box<dyn Any> {
                 Box::new($respond)
             }
 
-            fn lies(&$self) -> Vec<Box<dyn Any>> {
-                let lies: Vec<<Self as Statement>::Response> = $lies;
-                lies.into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
+            fn forged_responses(&$self) -> Vec<Box<dyn Any>> {
+                let forged_responses: Vec<<Self as Statement>::Response> = $forged_responses;
+                forged_responses.into_iter().map(|forged| Box::new(forged) as Box<dyn Any>).collect()
             }
 
             fn exchanges(&$self, response: Option<&dyn Any>) -> Vec<Exchange> {
@@ -108,17 +108,17 @@ scripted! {
             let holder = server.holders.get(self.name.as_str()).map(|(holder, _)| *holder);
             LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
-        holdings(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
+        ownerships(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
     // No decision of a section hangs on more of these than whether they get a response.
     WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Exchange::WhoAmI(response.copied())];
     ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
-        [Exchange::Else];
+        [Exchange::Other];
     ReadTimeouts: (self, _server, _response) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
-        [Exchange::Else];
-    Ping: (self, _server, _response) => (), vec![], [Exchange::Else];
+        [Exchange::Other];
+    Ping: (self, _server, _response) => (), vec![], [Exchange::Other];
     DescribeSession: (self, _server, _response) => Process::default().into_holder(OTHER), vec![],
-        [Exchange::Else];
-    ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Else];
+        [Exchange::Other];
+    ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Other];
 }
 
 impl<const CHECKS_INNODB: bool> Scripted for crate::statement::session::IsReadOnly<CHECKS_INNODB> {}
@@ -174,7 +174,7 @@ fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::R
     }
 }
 
-fn holdings() -> Vec<LockOwnership> {
+fn ownerships() -> Vec<LockOwnership> {
     let ids = [OWN, OTHER];
     let holders = [None, Some(OWN), Some(OTHER)];
     // An open transaction that a server denies can't be found.

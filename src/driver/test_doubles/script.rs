@@ -25,22 +25,22 @@ pub(crate) const OTHER: ConnectionId = ConnectionId::new(9);
 /// The session of a proxy that sends some statements over a connection of its own.
 pub(crate) const SECOND: ConnectionId = ConnectionId::new(11);
 
-const NO_PART: &str = "only the statements of sections are played";
+const UNSUPPORTED: &str = "only the statements of sections are played";
 
 /// A statement of a section that can be played. Its responses have the statement's type.
 pub(crate) trait Scripted {
     /// The response of a correct server.
     fn respond(&self, _: &mut Server) -> Box<dyn Any> {
-        unreachable!("{NO_PART}")
+        unreachable!("{UNSUPPORTED}")
     }
 
     /// All responses of the type, also impossible ones.
-    fn lies(&self) -> Vec<Box<dyn Any>> {
-        unreachable!("{NO_PART}")
+    fn forged_responses(&self) -> Vec<Box<dyn Any>> {
+        unreachable!("{UNSUPPORTED}")
     }
 
     fn exchanges(&self, _: Option<&dyn Any>) -> Vec<Exchange> {
-        unreachable!("{NO_PART}")
+        unreachable!("{UNSUPPORTED}")
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Server {
     /// The lock that a proxy asks for in its second session.
     pub(crate) proxied: Option<&'static str>,
     /// Whether others release a lock as soon as this session was told that they hold it.
-    pub(crate) others_pass: bool,
+    pub(crate) others_release_at_once: bool,
     /// Whether this account may not kill other sessions.
     pub(crate) refuses_kills: bool,
 }
@@ -83,12 +83,12 @@ pub(crate) enum Exchange {
     RollBack {
         succeeded: bool,
     },
-    Else,
+    Other,
 }
 
 /// The possible outcomes of a statement, besides the correct response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plays {
+pub(crate) enum Faults {
     /// Any response, an error, the end of the connection, or a panic of a hook.
     Anything,
     /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a
@@ -97,48 +97,48 @@ pub(crate) enum Plays {
 }
 
 /// A connection to a script.
-pub(crate) struct Play {
-    plays: Plays,
+pub(crate) struct FakeConnection {
+    faults: Faults,
     choices: Choices,
     pub(crate) server: Server,
     pub(crate) exchanges: Vec<Exchange>,
     pub(crate) depth: u32,
-    pub(crate) is_marked: bool,
+    pub(crate) is_broken: bool,
     is_dead: bool,
-    is_silent: bool,
+    has_no_hooks: bool,
     interruptions_to_come: u32,
     had_burst: bool,
 }
 
 /// The outcome of the current statement.
-enum Fate {
+enum Effect {
     Normal,
-    Lie(usize),
+    Forged(usize),
     InterruptedBefore,
     InterruptedAfter,
 }
 
 /// Calls `run` for every sequence of choices, of which the first `limit` vary. Returns the number of sequences.
-pub(crate) fn explore(plays: Plays, limit: usize, mut run: impl FnMut(&mut Play)) -> usize {
+pub(crate) fn explore(faults: Faults, limit: usize, mut run: impl FnMut(&mut FakeConnection)) -> usize {
     let mut choices = Choices { path: Vec::new(), at: 0, limit, has_diverged: false };
     let mut count = 0;
     loop {
-        let mut play = Play {
-            plays,
+        let mut conn = FakeConnection {
+            faults,
             choices,
             server: Server::default(),
             exchanges: Vec::new(),
             depth: 0,
-            is_marked: false,
+            is_broken: false,
             is_dead: false,
-            is_silent: false,
+            has_no_hooks: false,
             interruptions_to_come: 0,
             had_burst: false,
         };
-        run(&mut play);
-        assert!(!play.choices.has_diverged, "a replay has sent other statements: {:?}", play.exchanges);
+        run(&mut conn);
+        assert!(!conn.choices.has_diverged, "a replay has sent other statements: {:?}", conn.exchanges);
         count += 1;
-        choices = play.choices;
+        choices = conn.choices;
         choices.limit = limit;
         if !choices.advance() {
             return count;
@@ -156,12 +156,12 @@ struct Choices {
 }
 
 impl Choices {
-    fn are_made(&self) -> bool {
+    fn is_at_limit(&self) -> bool {
         self.at == self.limit
     }
 
     fn choose(&mut self, options: usize) -> usize {
-        if self.are_made() {
+        if self.is_at_limit() {
             return 0;
         }
         if self.at == self.path.len() {
@@ -184,7 +184,7 @@ impl Choices {
     }
 }
 
-impl Play {
+impl FakeConnection {
     /// A choice that does not count among those that vary.
     pub(crate) fn choose<T: Copy>(&mut self, options: &[T]) -> T {
         self.choices.limit += 1;
@@ -192,41 +192,41 @@ impl Play {
     }
 
     /// Removes the application's hooks, so that none panics any more.
-    pub(crate) fn silence(&mut self) {
-        self.is_silent = true;
+    pub(crate) fn remove_hooks(&mut self) {
+        self.has_no_hooks = true;
     }
 
-    fn fate(&mut self, lies: impl FnOnce() -> usize) -> Fate {
+    fn next_effect(&mut self, forged_count: impl FnOnce() -> usize) -> Effect {
         if self.is_dead || self.server.is_own_session_gone {
-            return Fate::InterruptedBefore;
+            return Effect::InterruptedBefore;
         }
         if self.interruptions_to_come > 0 {
             self.interruptions_to_come -= 1;
-            return Fate::InterruptedBefore;
+            return Effect::InterruptedBefore;
         }
-        match self.plays {
-            Plays::Anything if self.choices.are_made() => Fate::Normal,
-            Plays::Anything => {
-                let lies = lies();
-                match self.choices.choose(lies + if self.is_silent { 3 } else { 4 }) {
-                    0 => Fate::Normal,
-                    1 => Fate::InterruptedBefore,
+        match self.faults {
+            Faults::Anything if self.choices.is_at_limit() => Effect::Normal,
+            Faults::Anything => {
+                let forged_count = forged_count();
+                match self.choices.choose(forged_count + if self.has_no_hooks { 3 } else { 4 }) {
+                    0 => Effect::Normal,
+                    1 => Effect::InterruptedBefore,
                     2 => {
                         self.is_dead = true;
-                        Fate::InterruptedBefore
+                        Effect::InterruptedBefore
                     }
-                    lie if lie < lies + 3 => Fate::Lie(lie - 3),
+                    forged if forged < forged_count + 3 => Effect::Forged(forged - 3),
                     _ => resume_unwind(Box::new("a hook")),
                 }
             }
-            Plays::Interrupts { in_a_row } => match self.choices.choose(if self.had_burst { 3 } else { 4 }) {
-                0 => Fate::Normal,
-                1 => Fate::InterruptedBefore,
-                2 => Fate::InterruptedAfter,
+            Faults::Interrupts { in_a_row } => match self.choices.choose(if self.had_burst { 3 } else { 4 }) {
+                0 => Effect::Normal,
+                1 => Effect::InterruptedBefore,
+                2 => Effect::InterruptedAfter,
                 _ => {
                     self.had_burst = true;
                     self.interruptions_to_come = in_a_row - 1;
-                    Fate::InterruptedBefore
+                    Effect::InterruptedBefore
                 }
             },
         }
@@ -237,106 +237,106 @@ fn interruption() -> Error {
     Error::DatabaseError(DatabaseErrorKind::Unknown, Box::new("interrupted".to_owned()))
 }
 
-pub(crate) struct Script;
+pub(crate) struct FakeDriver;
 
-impl Driver<Play> for Script {
-    async fn query<S: Statement>(play: &mut Play, statement: &S) -> QueryResult<S::Response>
+impl Driver<FakeConnection> for FakeDriver {
+    async fn query<S: Statement>(conn: &mut FakeConnection, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>,
     {
-        let response = match play.fate(|| statement.lies().len()) {
-            Fate::Normal => Some(statement.respond(&mut play.server)),
-            Fate::Lie(lie) => Some(statement.lies().swap_remove(lie)),
-            Fate::InterruptedBefore => None,
-            Fate::InterruptedAfter => {
-                statement.respond(&mut play.server);
+        let response = match conn.next_effect(|| statement.forged_responses().len()) {
+            Effect::Normal => Some(statement.respond(&mut conn.server)),
+            Effect::Forged(forged) => Some(statement.forged_responses().swap_remove(forged)),
+            Effect::InterruptedBefore => None,
+            Effect::InterruptedAfter => {
+                statement.respond(&mut conn.server);
                 None
             }
         };
-        play.exchanges.extend(statement.exchanges(response.as_deref()));
+        conn.exchanges.extend(statement.exchanges(response.as_deref()));
         let response = response.ok_or_else(interruption)?;
         Ok(*response.downcast().expect("a response to this statement"))
     }
 
-    async fn execute<S: Sql + 'static>(play: &mut Play, statement: S) -> QueryResult<()> {
+    async fn execute<S: Sql + 'static>(conn: &mut FakeConnection, statement: S) -> QueryResult<()> {
         let kill = (&statement as &dyn Any).downcast_ref::<Kill>();
-        let fate = play.fate(|| 0);
-        play.exchanges.push(if kill.is_some() { Exchange::KillOther } else { Exchange::Else });
-        if let (Some(Kill(session)), Fate::Normal | Fate::InterruptedAfter) = (kill, &fate) {
-            if play.server.refuses_kills {
+        let effect = conn.next_effect(|| 0);
+        conn.exchanges.push(if kill.is_some() { Exchange::KillOther } else { Exchange::Other });
+        if let (Some(Kill(session)), Effect::Normal | Effect::InterruptedAfter) = (kill, &effect) {
+            if conn.server.refuses_kills {
                 return Err(interruption());
             }
-            play.server.kill(*session);
+            conn.server.kill(*session);
         }
         let timeouts = (&statement as &dyn Any).downcast_ref::<SetTimeouts>();
-        if let (Some(SetTimeouts(timeouts)), Fate::Normal | Fate::InterruptedAfter) = (timeouts, &fate) {
-            play.server.wait_timeout = Some(timeouts.wait);
+        if let (Some(SetTimeouts(timeouts)), Effect::Normal | Effect::InterruptedAfter) = (timeouts, &effect) {
+            conn.server.wait_timeout = Some(timeouts.wait);
         }
-        if matches!(fate, Fate::Normal) { Ok(()) } else { Err(interruption()) }
+        if matches!(effect, Effect::Normal) { Ok(()) } else { Err(interruption()) }
     }
 
-    async fn rows<Q, R>(_: &mut Play, _: Q) -> QueryResult<Vec<R>>
+    async fn rows<Q, R>(_: &mut FakeConnection, _: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
         R: FromRow<Q::SqlType>,
         Mysql: QueryMetadata<Q::SqlType>,
         Mariadb: QueryMetadata<Q::SqlType>,
     {
-        unreachable!("{NO_PART}")
+        unreachable!("{UNSUPPORTED}")
     }
 
-    async fn change<S: Sql>(_: &mut Play, _: S) -> QueryResult<usize> {
-        unreachable!("{NO_PART}")
+    async fn change<S: Sql>(_: &mut FakeConnection, _: S) -> QueryResult<usize> {
+        unreachable!("{UNSUPPORTED}")
     }
 
-    async fn kill_own(play: &mut Play) -> bool {
-        let fate = play.fate(|| 0);
-        play.exchanges.push(Exchange::KillOwn);
-        if !matches!(fate, Fate::InterruptedBefore) {
-            play.server.kill(OWN);
+    async fn kill_own(conn: &mut FakeConnection) -> bool {
+        let effect = conn.next_effect(|| 0);
+        conn.exchanges.push(Exchange::KillOwn);
+        if !matches!(effect, Effect::InterruptedBefore) {
+            conn.server.kill(OWN);
         }
         true
     }
 
-    async fn batch(play: &mut Play, sql: &str) -> QueryResult<()> {
-        let succeeded = matches!(play.fate(|| 0), Fate::Normal);
-        play.server.in_transaction &= !(succeeded && sql == ROLLBACK);
-        play.exchanges.push(match sql {
+    async fn batch(conn: &mut FakeConnection, sql: &str) -> QueryResult<()> {
+        let succeeded = matches!(conn.next_effect(|| 0), Effect::Normal);
+        conn.server.in_transaction &= !(succeeded && sql == ROLLBACK);
+        conn.exchanges.push(match sql {
             ROLLBACK => Exchange::RollBack { succeeded },
-            _ => Exchange::Else,
+            _ => Exchange::Other,
         });
         if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
     /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be
     /// rolled back puts the manager in error.
-    async fn roll_back_innermost(play: &mut Play) -> QueryResult<()> {
-        let succeeded = matches!(play.fate(|| 0), Fate::Normal);
-        play.exchanges.push(Exchange::RollBack { succeeded });
-        if succeeded || play.depth > 1 {
-            play.depth -= 1;
+    async fn roll_back_innermost(conn: &mut FakeConnection) -> QueryResult<()> {
+        let succeeded = matches!(conn.next_effect(|| 0), Effect::Normal);
+        conn.exchanges.push(Exchange::RollBack { succeeded });
+        if succeeded || conn.depth > 1 {
+            conn.depth -= 1;
         } else {
-            play.is_marked = true;
+            conn.is_broken = true;
         }
         if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
     async fn pause(_: Duration) {}
 
-    fn depth(play: &mut Play) -> QueryResult<u32> {
-        if play.is_marked { Err(Error::BrokenTransactionManager) } else { Ok(play.depth) }
+    fn depth(conn: &mut FakeConnection) -> QueryResult<u32> {
+        if conn.is_broken { Err(Error::BrokenTransactionManager) } else { Ok(conn.depth) }
     }
 
-    fn is_in_test_transaction(_: &mut Play) -> bool {
+    fn is_in_test_transaction(_: &mut FakeConnection) -> bool {
         false
     }
 
-    fn set_no_transaction(play: &mut Play) {
-        (play.depth, play.is_marked) = (0, false);
+    fn set_no_transaction(conn: &mut FakeConnection) {
+        (conn.depth, conn.is_broken) = (0, false);
     }
 
-    fn mark_broken(play: &mut Play) {
-        play.is_marked = true;
+    fn mark_broken(conn: &mut FakeConnection) {
+        conn.is_broken = true;
     }
 }

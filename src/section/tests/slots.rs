@@ -16,22 +16,22 @@ const SHORT: Timeout = Timeout::After(Duration::from_micros(1));
 
 const CASES: [Case; 18] = [
     PERMIT,
-    Case { before: Before::Elsewhere, ..PERMIT },
-    Case { before: Before::Elsewhere, held: "f:permit#wait", ..PERMIT },
-    Case { before: Before::Elsewhere, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT },
-    Case { before: Before::OuterSection, ..PERMIT },
-    Case { before: Before::OuterSection, held: "f:permit#wait", ..PERMIT },
-    Case { before: Before::OuterSection, reentrant: true, ..PERMIT },
+    Case { before: PriorHolder::Elsewhere, ..PERMIT },
+    Case { before: PriorHolder::Elsewhere, held: "f:permit#wait", ..PERMIT },
+    Case { before: PriorHolder::Elsewhere, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT },
+    Case { before: PriorHolder::OuterSection, ..PERMIT },
+    Case { before: PriorHolder::OuterSection, held: "f:permit#wait", ..PERMIT },
+    Case { before: PriorHolder::OuterSection, reentrant: true, ..PERMIT },
     Case { idle_limit: true, ..PERMIT },
-    Case { names: &["f:permit#wait", "f:permit#1"], before: Before::Elsewhere, timeout: NO_WAIT, ..PERMIT },
-    Case { names: &["f:permit#wait", "f:permit#1"], before: Before::Elsewhere, timeout: SHORT, ..PERMIT },
+    Case { names: &["f:permit#wait", "f:permit#1"], before: PriorHolder::Elsewhere, timeout: NO_WAIT, ..PERMIT },
+    Case { names: &["f:permit#wait", "f:permit#1"], before: PriorHolder::Elsewhere, timeout: SHORT, ..PERMIT },
     BOTH,
-    Case { before: Before::Elsewhere, timeout: SHORT, ..BOTH },
-    Case { before: Before::Elsewhere, held: "f:permit#2", timeout: NO_WAIT, ..BOTH },
+    Case { before: PriorHolder::Elsewhere, timeout: SHORT, ..BOTH },
+    Case { before: PriorHolder::Elsewhere, held: "f:permit#2", timeout: NO_WAIT, ..BOTH },
     EXCLUSIVE,
-    Case { before: Before::Elsewhere, ..EXCLUSIVE },
-    Case { before: Before::OuterSection, ..EXCLUSIVE },
-    Case { before: Before::OuterSection, held: "f:permit#wait", reentrant: true, ..EXCLUSIVE },
+    Case { before: PriorHolder::Elsewhere, ..EXCLUSIVE },
+    Case { before: PriorHolder::OuterSection, ..EXCLUSIVE },
+    Case { before: PriorHolder::OuterSection, held: "f:permit#wait", reentrant: true, ..EXCLUSIVE },
     Case { reentrant: true, ..EXCLUSIVE },
 ];
 
@@ -39,67 +39,72 @@ pub(super) fn of_family(count: usize, wanted: Wanted) -> Arc<Slots> {
     Slots::new(FamilyKind::Permits, &LockName::from_static(NAME), u32::try_from(count).unwrap(), wanted).into()
 }
 
-fn assert_slots(play: &Play, case: Case, work: Option<Work>, ended: &Ended) {
-    assert_promise(play, case, work, ended);
-    let is_confirmed = |name: &&&str| Trace { name, exchanges: &play.exchanges }.is_confirmed();
+fn assert_slots(conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome) {
+    assert_invariants(conn, case, work, outcome);
+    let is_confirmed = |name: &&&str| Trace { name, exchanges: &conn.exchanges }.is_confirmed();
     let confirmed = case.names[1..].iter().filter(is_confirmed).count();
     let requested =
-        play.exchanges.iter().any(|exchange| matches!(exchange, Exchange::GetLock(..) | Exchange::GetLocks(..)));
+        conn.exchanges.iter().any(|exchange| matches!(exchange, Exchange::GetLock(..) | Exchange::GetLocks(..)));
     let is_enough = match case.slots {
         Some(Wanted::Some(wanted)) => confirmed >= wanted,
         // The outer section has all slots, if the server says so.
         _ if case.reentrant && !requested => is_confirmed(&&case.names[0]),
         _ => confirmed == case.names.len() - 1 && is_confirmed(&&case.names[0]),
     };
-    let is_ok = matches!(ended, Ended::Ran(None));
-    assert!(!is_ok || is_enough, "Ok with {confirmed} slots: {case:?}\n{:?}", play.exchanges);
+    let is_ok = matches!(outcome, Outcome::Ran(None));
+    assert!(!is_ok || is_enough, "Ok with {confirmed} slots: {case:?}\n{:?}", conn.exchanges);
 }
 
 #[test]
-fn whatever_a_server_returns_no_permit_is_ok_without_a_confirmed_release_and_no_slot_leaks() {
-    assert!(run_each(&CASES, Plays::Anything, |_| 4, assert_slots) > 80_000);
+fn for_any_responses_no_slot_leaks_and_ok_implies_a_confirmed_release() {
+    assert!(run_each(&CASES, Faults::Anything, |_| 4, assert_slots) > 80_000);
 }
 
 /// A section that does not wait tries more than once. The first response tells that it holds nothing.
 #[test]
 fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_was_interrupted() {
-    let case = Case { before: Before::Passing, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };
-    let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
-        assert_slots(play, case, work, ended);
-        let first_was_interrupted = matches!(play.exchanges.first(), Some(Exchange::GetLock(_, None)));
-        assert!(first_was_interrupted || !was_killed(play), "{work:?}: {ended:?}\n{:?}", play.exchanges);
+    let case = Case { before: PriorHolder::BrieflyElsewhere, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };
+    let check = |conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome| {
+        assert_slots(conn, case, work, outcome);
+        let first_was_interrupted = matches!(conn.exchanges.first(), Some(Exchange::GetLock(_, None)));
+        assert!(first_was_interrupted || !was_killed(conn), "{work:?}: {outcome:?}\n{:?}", conn.exchanges);
     };
-    assert!(run_each(&[case], Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
+    assert!(run_each(&[case], Faults::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
 
 /// But for slots that were granted by a statement which then failed, if it is not known whose they are.
 #[test]
 fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() {
-    let check = |play: &Play, case: Case, work: Option<Work>, ended: &Ended| {
-        assert_slots(play, case, work, ended);
+    let check = |conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome| {
+        assert_slots(conn, case, work, outcome);
         // The first statement finds out what the session holds already.
-        let first = play.exchanges.iter().find(|exchange| **exchange != Exchange::Else);
+        let first = conn.exchanges.iter().find(|exchange| **exchange != Exchange::Other);
         let first_was_interrupted = matches!(first, Some(Exchange::GetLock(_, None)));
         let is_exclusive = case.slots == Some(Wanted::All);
         let was_interrupted =
             |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
-        let in_doubt = first_was_interrupted || is_exclusive && play.exchanges.iter().any(was_interrupted);
-        assert!(in_doubt || !was_killed(play), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
-        let mut holders: Vec<_> = play.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
-        if was_killed(play) || work == Some(Work::Unlocks) {
+        let in_doubt = first_was_interrupted || is_exclusive && conn.exchanges.iter().any(was_interrupted);
+        assert!(in_doubt || !was_killed(conn), "{case:?}, {work:?}: {outcome:?}\n{:?}", conn.exchanges);
+        let mut holders: Vec<_> = conn.server.holders.iter().map(|(name, (holder, _))| (&**name, *holder)).collect();
+        if was_killed(conn) || work == Some(Work::Unlocks) {
             holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
         }
-        assert_eq!(holders, Vec::from_iter(case.held_before()), "{case:?}, {work:?}: {ended:?}\n{:?}", play.exchanges);
+        assert_eq!(
+            holders,
+            Vec::from_iter(case.held_before()),
+            "{case:?}, {work:?}: {outcome:?}\n{:?}",
+            conn.exchanges
+        );
     };
-    assert!(run_each(&CASES, Plays::Interrupts { in_a_row: 12 }, |_| 6, check) > 30_000);
+    assert!(run_each(&CASES, Faults::Interrupts { in_a_row: 12 }, |_| 6, check) > 30_000);
 }
 
 #[test]
-fn a_section_with_permits_that_nothing_befalls_is_ok() {
-    for case in CASES.into_iter().filter(|case| case.before == Before::Nobody) {
-        explore(Plays::Anything, 0, |play| {
-            let (ended, _) = section(play, case, &case.names(), &[Work::Nothing]);
-            assert!(matches!(ended, Ended::Ran(None)), "{case:?}: {ended:?}");
+fn a_section_with_permits_and_without_faults_is_ok() {
+    for case in CASES.into_iter().filter(|case| case.before == PriorHolder::Nobody) {
+        explore(Faults::Anything, 0, |conn| {
+            let (outcome, _) = section(conn, case, &case.names(), &[Work::Nothing]);
+            assert!(matches!(outcome, Outcome::Ran(None)), "{case:?}: {outcome:?}");
         });
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct Trace<'a> {
 }
 
 impl Trace<'_> {
-    pub(super) fn is_of(&self, exchange: &Exchange) -> bool {
+    pub(super) fn concerns(&self, exchange: &Exchange) -> bool {
         match exchange {
             Exchange::GetLock(name, _) | Exchange::WhoHolds(name, _) | Exchange::Release(name, _) => name == self.name,
             Exchange::GetLocks(names, _) => names.iter().any(|name| name == self.name),
@@ -51,7 +51,7 @@ impl Trace<'_> {
 
     /// Of locks that were requested together, without a clear response, or in another session than those before: the
     /// first one. If that is not held, none is.
-    fn first_of(&self, at: usize) -> &str {
+    fn deciding_lock(&self, at: usize) -> &str {
         let Exchange::GetLocks(names, response) = &self.exchanges[at] else { return self.name };
         let is_unclear = matches!(response, None | Some((_, acquire::Response::Unclear)));
         let session = Self::granted_to(&self.exchanges[at]);
@@ -70,7 +70,7 @@ impl Trace<'_> {
                 (Some(Some(Busy | HeldBefore(_))), _) => {}
                 (Some(response), _) => {
                     free = false;
-                    first = self.first_of(at);
+                    first = self.deciding_lock(at);
                     granted_to = if let Some(Granted(session)) = response { Some(session) } else { None };
                     under_pseudo_id = response == Some(GrantedUnderPseudoId);
                 }
@@ -78,14 +78,14 @@ impl Trace<'_> {
                     free |=
                         granted_to.is_none_or(|session| session == OWN) && holder.is_some_and(|holder| holder != *id);
                 }
-                (None, Exchange::WhoHolds(name, Some(found))) if name == first || name == self.name => {
-                    holder = found.holder;
+                (None, Exchange::WhoHolds(name, Some(ownership))) if name == first || name == self.name => {
+                    holder = ownership.holder;
                     free |= match granted_to {
                         Some(session) => holder != Some(session),
-                        None => holder.is_none() || holder == Some(OTHER) && found.own_session == OWN,
+                        None => holder.is_none() || holder == Some(OTHER) && ownership.own_session == OWN,
                     };
                 }
-                (None, exchange) if !self.is_of(exchange) => {}
+                (None, exchange) if !self.concerns(exchange) => {}
                 // The session had held it before.
                 (None, Exchange::Release(_, Some(release::Response::HeldAgain))) if under_pseudo_id => free = true,
                 (None, Exchange::Release(_, Some(release::Response::Released | release::Response::NotHeld))) => {
@@ -110,8 +110,8 @@ impl Trace<'_> {
 
     /// An outer section's: it was seen to be held by the querying session, before anything was requested.
     pub(super) fn is_outer(&self) -> bool {
-        let first = self.exchanges.iter().find(|exchange| self.is_of(exchange));
-        matches!(first, Some(Exchange::WhoHolds(_, Some(found))) if found.is_own_session())
+        let first = self.exchanges.iter().find(|exchange| self.concerns(exchange));
+        matches!(first, Some(Exchange::WhoHolds(_, Some(ownership))) if ownership.is_own_session())
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -125,12 +125,12 @@ impl Trace<'_> {
             Some(_) => false,
             // An outer section's, of the session that was seen to hold it at the beginning, and again at the end.
             None => {
-                let mut looks = self.exchanges.iter().filter_map(|exchange| match exchange {
-                    Exchange::WhoHolds(name, Some(found)) if name == self.name => Some(found),
+                let mut checks = self.exchanges.iter().filter_map(|exchange| match exchange {
+                    Exchange::WhoHolds(name, Some(ownership)) if name == self.name => Some(ownership),
                     _ => None,
                 });
-                let first = looks.next();
-                first.is_some_and(|first| looks.next_back().is_some_and(|last| last.holder == Some(first.own_session)))
+                let first = checks.next();
+                first.is_some_and(|first| checks.next_back().is_some_and(|last| last.holder == Some(first.own_session)))
             }
         }
     }

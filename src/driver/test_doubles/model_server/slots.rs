@@ -35,18 +35,22 @@ fn responses(tried: &[usize]) -> impl Iterator<Item = Response> + use<'_> {
     tried.iter().take(2).copied().map(Response::Slot).chain(others)
 }
 
-fn entered(slots: &Slots) -> Vec<Entered> {
+fn enter_responses(slots: &Slots) -> Vec<Entered> {
     let tried: Vec<_> = (0..slots.slots().len()).collect();
-    let lies = responses(&tried).map(|response| Entered { response, session: OWN, beyond: None });
-    lies.chain([Entered { response: Response::Slot(0), session: OTHER, beyond: Some(OTHER) }]).collect()
+    let forged_responses = responses(&tried).map(|response| Entered { response, session: OWN, beyond: None });
+    forged_responses.chain([Entered { response: Response::Slot(0), session: OTHER, beyond: Some(OTHER) }]).collect()
 }
 
-fn taken(others: &[usize]) -> Vec<(Response, ConnectionId)> {
-    let elsewhere = [(Response::Slot(others[0]), OTHER), (Response::SlotOnly(others[0]), OTHER)];
-    responses(others).chain([Response::SlotOnly(others[0])]).map(|response| (response, OWN)).chain(elsewhere).collect()
+fn take_slot_responses(candidates: &[usize]) -> Vec<(Response, ConnectionId)> {
+    let elsewhere = [(Response::Slot(candidates[0]), OTHER), (Response::SlotWithoutTurnstile(candidates[0]), OTHER)];
+    responses(candidates)
+        .chain([Response::SlotWithoutTurnstile(candidates[0])])
+        .map(|response| (response, OWN))
+        .chain(elsewhere)
+        .collect()
 }
 
-fn each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Exchange> {
+fn request_each(names: &[LockName], response: Option<acquire::Response>) -> Vec<Exchange> {
     names.iter().map(|name| Exchange::GetLock(name.to_string(), response)).collect()
 }
 
@@ -64,11 +68,11 @@ fn exchanges_of_slot(slots: &Slots, slot: usize, session: ConnectionId, is_last:
 
 fn exchanges_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool) -> Vec<Exchange> {
     use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore, Unclear};
-    let Some(Entered { response, session, .. }) = entered else { return each(slots.all(), None) };
+    let Some(Entered { response, session, .. }) = entered else { return request_each(slots.all(), None) };
     let at_turnstile = |response| Exchange::GetLock(slots.turnstile().to_string(), Some(response));
     let acquired = match response {
-        Response::SlotOnly(_) | Response::Unclear => return each(slots.all(), Some(Unclear)),
-        Response::HeldBefore => return each(slots.all(), Some(HeldBefore(*session))),
+        Response::SlotWithoutTurnstile(_) | Response::Unclear => return request_each(slots.all(), Some(Unclear)),
+        Response::HeldBefore => return request_each(slots.all(), Some(HeldBefore(*session))),
         Response::UnderPseudoId => return vec![at_turnstile(GrantedUnderPseudoId)],
         Response::Busy => vec![at_turnstile(Busy)],
         Response::Full => vec![at_turnstile(Granted(*session))],
@@ -81,13 +85,13 @@ fn exchanges_of_entering(slots: &Slots, entered: Option<&Entered>, is_last: bool
 }
 
 fn exchanges_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, ConnectionId)>) -> Vec<Exchange> {
-    let others: Vec<_> = query.others.iter().map(|&slot| query.slots.slots()[slot].clone()).collect();
+    let candidates: Vec<_> = query.candidates.iter().map(|&slot| query.slots.slots()[slot].clone()).collect();
     match response {
-        None => each(&others, None),
+        None => request_each(&candidates, None),
         Some((Response::Slot(slot), session)) => exchanges_of_slot(query.slots, *slot, *session, query.is_last),
-        Some((Response::SlotOnly(slot), session)) => exchanges_of_slot(query.slots, *slot, *session, false),
-        Some((Response::Full, _)) => each(&others, Some(acquire::Response::Busy)),
-        Some(_) => each(&others, Some(acquire::Response::Unclear)),
+        Some((Response::SlotWithoutTurnstile(slot), session)) => exchanges_of_slot(query.slots, *slot, *session, false),
+        Some((Response::Full, _)) => request_each(&candidates, Some(acquire::Response::Busy)),
+        Some(_) => request_each(&candidates, Some(acquire::Response::Unclear)),
     }
 }
 
@@ -95,14 +99,14 @@ fn exchanges_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, Connec
 fn exchanges_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -> Vec<Exchange> {
     let own_session = ConnectionId::from(query.session);
     let known = response.map_or(0, |held| held.map_or(query.names.len(), |held| held + 1));
-    let holding = |index| {
+    let ownership = |index| {
         response.map(|held| {
             let holder = (*held == Some(index)).then_some(own_session);
             LockOwnership { own_session, holder, in_transaction: Some(false) }
         })
     };
     let names = query.names[..known].iter().enumerate();
-    names.map(|(index, name)| Exchange::WhoHolds(name.to_string(), holding(index))).collect()
+    names.map(|(index, name)| Exchange::WhoHolds(name.to_string(), ownership(index))).collect()
 }
 
 impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAST> {
@@ -110,8 +114,8 @@ impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAS
         Box::new(enter(server, self.0, IS_LAST))
     }
 
-    fn lies(&self) -> Vec<Box<dyn Any>> {
-        entered(self.0).into_iter().map(|lie| Box::new(lie) as Box<dyn Any>).collect()
+    fn forged_responses(&self) -> Vec<Box<dyn Any>> {
+        enter_responses(self.0).into_iter().map(|forged| Box::new(forged) as Box<dyn Any>).collect()
     }
 
     fn exchanges(&self, response: Option<&dyn Any>) -> Vec<Exchange> {
@@ -121,15 +125,15 @@ impl<const SIZE: usize, const IS_LAST: bool> Scripted for Enter<'_, SIZE, IS_LAS
 
 scripted! {
     TakeSlot<'_>: (self, server, response) => {
-            (take_slot(server, self.slots, self.others.iter().copied(), self.is_last), OWN)
+            (take_slot(server, self.slots, self.candidates.iter().copied(), self.is_last), OWN)
         },
-        taken(self.others), exchanges_of_taking(self, response);
+        take_slot_responses(self.candidates), exchanges_of_taking(self, response);
     FirstHeld<'_>: (self, server, response) => self.names.iter().position(|name| is_held_by_own(server, name)),
         vec![None, Some(0)], exchanges_of_first_held(self, response);
     IsAnyFree<'_>: (self, server, _response) => {
             self.0.slots().iter().any(|name| !server.holders.contains_key(name.as_str()))
         },
-        vec![true, false], [Exchange::Else];
+        vec![true, false], [Exchange::Other];
     CountHeld<'_>: (self, server, _response) => (self.names.iter().filter(|name| is_held_by_own(server, name)).count(), OWN),
-        vec![], [Exchange::Else];
+        vec![], [Exchange::Other];
 }
