@@ -16,7 +16,7 @@ pub(crate) async fn next_token<D: Driver<C>, C>(conn: &mut C, name: LockName) ->
         return Err(FenceError::InTransaction { name });
     }
     let issued = sql::next_token::<D, C>(conn, &name, &key(&name)).await;
-    match issued.map_err(|failed| explain(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
+    match issued.map_err(|failed| to_fence_error(failed, &name, |name, source| FenceError::NoToken { name, source }))? {
         Some(token) => Ok(FencingToken(token)),
         None => Err(FenceError::NotHeld { name }),
     }
@@ -31,7 +31,7 @@ pub(crate) async fn check<D: Driver<C>, C>(
         return Err(FenceError::NoTransaction { name });
     }
     let current = sql::locked_token::<D, C>(conn, &key(&name), token.get()).await;
-    let current = current.map_err(|failed| explain(failed, &name, |_, source| FenceError::Database(source)))?;
+    let current = current.map_err(|failed| to_fence_error(failed, &name, |_, source| FenceError::Database(source)))?;
     match current.map(FencingToken) {
         Some(current) if current == token => Ok(()),
         Some(current) if current > token => Err(FenceError::Stale { name, token, current }),
@@ -45,7 +45,7 @@ fn key(name: &LockName) -> Vec<u8> {
 }
 
 /// `other` makes the error for a failure that no migration would fix.
-fn explain(failed: Failed, name: &LockName, other: impl FnOnce(LockName, Diesel) -> FenceError) -> FenceError {
+fn to_fence_error(failed: Failed, name: &LockName, other: impl FnOnce(LockName, Diesel) -> FenceError) -> FenceError {
     let name = name.clone();
     match failed.number {
         Some(UNKNOWN_COLUMN) => FenceError::OutdatedTable { name, source: failed.error },

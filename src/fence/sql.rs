@@ -20,7 +20,7 @@ use crate::{
 
 /// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information
 /// Functions").
-struct SpendToken<'a> {
+struct IssueToken<'a> {
     key: &'a [u8],
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct NewestToken<'a> {
     key: &'a [u8],
 }
 
-impl<DB: NamedLockBackend> QueryFragment<DB> for SpendToken<'_> {
+impl<DB: NamedLockBackend> QueryFragment<DB> for IssueToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "INSERT INTO named_lock_fences (name, token) VALUES (");
         push_bytes(&mut out, self.key)?;
@@ -89,7 +89,7 @@ impl Query for NewestToken<'_> {
 }
 
 cached!(ReadToken<'_, true> => ReadToken<'static, true>, ReadToken<'_, false> => ReadToken<'static, false>);
-not_cached!(SpendToken<'_>, CountCheck<'_>, NewestToken<'_>);
+not_cached!(IssueToken<'_>, CountCheck<'_>, NewestToken<'_>);
 
 impl<const RESET: bool> Statement for ReadToken<'_, RESET>
 where
@@ -129,13 +129,13 @@ pub(crate) async fn next_token<D: Driver<C>, C>(
     key: &[u8],
 ) -> Result<Option<u64>, Failed> {
     commit_first::<D, C>(conn).await?;
-    retry!(D, conn, RetryOn::Rollback, spend_token::<D, C>(conn, lock, key).await)
+    retry!(D, conn, RetryOn::Rollback, issue_token_once::<D, C>(conn, lock, key).await)
 }
 
-async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
+async fn issue_token_once<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
     // After the reset, a token in the session that holds the lock can only come from this `INSERT`.
     let (_, _, true) = D::query(conn, &ReadToken::<true> { lock }).await? else { return Ok(None) };
-    D::change(conn, SpendToken { key }).await?;
+    D::change(conn, IssueToken { key }).await?;
     let (token, autocommit, is_held) = D::query(conn, &ReadToken::<false> { lock }).await?;
     if autocommit == 0 {
         commit::<D, C>(conn).await?;
@@ -146,12 +146,12 @@ async fn spend_token<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8])
 /// Returns the newest token of this lock. If that is `token`, it stays the newest until the transaction around this
 /// ends.
 pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> Result<Option<u64>, Failed> {
-    retry!(D, conn, RetryOn::QueryKilled, lock_token::<D, C>(conn, key, token).await)
+    retry!(D, conn, RetryOn::QueryKilled, locked_token_once::<D, C>(conn, key, token).await)
 }
 
 /// If `KILL QUERY` interrupts one of these, a server may report without an error that there is no row. So both are
 /// repeated before that is believed.
-async fn lock_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
+async fn locked_token_once<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
     if D::IS_ASYNC {
         // The `UPDATE` has no nonce, so it could read the result of a statement that the application has cancelled.
         D::query(conn, &Ping).await?;

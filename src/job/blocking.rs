@@ -12,7 +12,7 @@ use super::{
     error::{JobError, LedgerError},
     ledger,
     outcome::{JobOutcome, JobRun, JobStatus, LedgerEntry},
-    protocol::{Skip, UNRECORDED, text_of_panic},
+    protocol::{Skip, UNRECORDED, panic_text},
     singleton::SingletonJob,
     start::Started,
     status,
@@ -164,7 +164,7 @@ impl SingletonJob {
         F: FnOnce(&Watch, JobRun) -> Result<T, E>,
     {
         Self { is_kept_alive: true, ..self.clone() }.run_with(conn, |conn, run| {
-            let (watch, interval) = ready(self.watch::<Blocking, C>(conn))?;
+            let (watch, interval) = ready(self.create_watch::<Blocking, C>(conn))?;
             keep_alive_while(conn, interval, watch, |watch| work(watch, run))
         })
     }
@@ -220,7 +220,7 @@ impl SingletonJob {
     ///
     /// Returns [`JobError::NoLedger`] if the connection has no database, or [`Broken`](crate::NamedLockError::Broken).
     pub fn lock_name_on<C: AnyConnection>(&self, conn: &mut C) -> Result<LockName, JobError> {
-        ready(self.on::<Blocking, C>(conn)).map(|job| job.lock_name())
+        ready(self.resolve_database::<Blocking, C>(conn)).map(|job| job.lock_name())
     }
 
     /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. It is no longer
@@ -270,7 +270,7 @@ impl SingletonJob {
         let ran = job.run_locked(&mut active, autocommits, work);
         active.tracker().roll_back_raw(job.has_ledger() && ran.is_err());
         active.note_result(&ran);
-        job.released(active.finish(ran).1)
+        job.final_outcome(active.finish(ran).1)
     }
 
     fn run_locked<P: BlockingAccess, T, E: From<JobError> + Display>(
@@ -288,9 +288,9 @@ impl SingletonJob {
         };
         let run = || active.inside().run(|conn| work(conn, started.run.clone()));
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(section) => ready(self.end::<Blocking, _, T, E>(active.conn(), &started, section)),
+            Ok(section) => ready(self.finish_run::<Blocking, _, T, E>(active.conn(), &started, section)),
             Err(panic) => {
-                ready(self.fail::<Blocking, _>(active.conn(), &started, text_of_panic(&*panic)));
+                ready(self.record_failure::<Blocking, _>(active.conn(), &started, panic_text(&*panic)));
                 resume_unwind(panic);
             }
         }
@@ -310,7 +310,7 @@ fn acquire<P: BlockingAccess>(
 
 fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
     let start = |conn: &mut C| ready(job.start::<Blocking, C>(conn, autocommits));
-    if job.has_key_lock { job.started(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
+    if job.has_key_lock { job.start_result(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
 }
 
 /// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by

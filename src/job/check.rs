@@ -24,7 +24,10 @@ impl SingletonJob {
             (retries && !self.has_ledger(), "retries need `once_per`, `once_for` or `at_most_every`"),
             (retries && no_retry_after_failure, "`no_retry_after_failure` excludes `retry_backoff` and `max_attempts`"),
         ];
-        conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| self.refuse(reason.into()))
+        conflicts
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Ok(()), |(_, reason)| self.invalid_options(reason.into()))
     }
 
     /// Checks each option by itself. That is enough outside a run, where a job with `lock_per_key` may lack its key.
@@ -43,30 +46,33 @@ impl SingletonJob {
             return Err(JobError::InvalidKey { job: job(), key: key.clone() });
         }
         if self.key.as_deref() == Some(PERIOD_KEY) {
-            return self.refuse(format!("the key {PERIOD_KEY:?} is reserved for the record of periods"));
+            return self.invalid_options(format!("the key {PERIOD_KEY:?} is reserved for the record of periods"));
         }
         if let Some(period) = period.filter(|&time| !is_in_range(time) || !is_whole(time)) {
-            return self
-                .refuse(format!("invalid period {period:?}: must be whole milliseconds, from 1 ms to 1000 years"));
+            return self.invalid_options(format!(
+                "invalid period {period:?}: must be whole milliseconds, from 1 ms to 1000 years"
+            ));
         }
         if let Some((offset, _)) = offset.zip(period).filter(|&(offset, period)| offset >= period || !is_whole(offset))
         {
-            return self.refuse(format!("invalid offset {offset:?}: must be whole milliseconds, less than the period"));
+            return self.invalid_options(format!(
+                "invalid offset {offset:?}: must be whole milliseconds, less than the period"
+            ));
         }
         if let Some((first, max)) = backoff.filter(|&(first, max)| first.is_zero() || first > max || !is_in_range(max))
         {
-            return self.refuse(format!(
+            return self.invalid_options(format!(
                 "invalid backoff from {first:?} to {max:?}: both must be greater than zero and at most 1000 years, the shorter first"
             ));
         }
         if max_attempts == Some(0) {
-            return self.refuse("the maximum of attempts must be at least 1".into());
+            return self.invalid_options("the maximum of attempts must be at least 1".into());
         }
         self.lock.request()?;
         Ok(())
     }
 
-    fn refuse(&self, reason: String) -> Result<(), JobError> {
+    fn invalid_options(&self, reason: String) -> Result<(), JobError> {
         Err(JobError::InvalidOptions { job: self.name().clone(), reason })
     }
 }

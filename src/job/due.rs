@@ -21,7 +21,7 @@ pub(super) struct Policy {
 
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum RunEnd {
     Succeeded,
     Failed,
     Abandoned,
@@ -29,14 +29,14 @@ pub(super) enum End {
 
 /// A past run, as seen while this session holds the lock.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Past {
+pub(super) struct PastRun {
     /// By the server's clock at that time.
     pub(super) started: SystemTime,
     /// Equal to `started`, unless the clock was set back since. Then it is when a later attempt first saw that.
     pub(super) counts_from: SystemTime,
     /// Zero if it never ended.
     pub(super) took: Duration,
-    pub(super) end: End,
+    pub(super) end: RunEnd,
     pub(super) attempt: u64,
     /// The periods that it ran under, if they are recorded.
     pub(super) periods: Option<Periods>,
@@ -49,9 +49,9 @@ pub(super) enum Verdict {
     NotDue(Option<SystemTime>),
 }
 
-impl Past {
+impl PastRun {
     /// Returns the time `wait` after its start.
-    fn after(self, now: SystemTime, wait: Duration) -> SystemTime {
+    fn start_plus(self, now: SystemTime, wait: Duration) -> SystemTime {
         // A run can't have started in the future: the clock was set back, and by this clock the run started now at the
         // latest. But if the clock is put right before the time is over, the run's start counts.
         let set_back = self.counts_from.min(now) + wait;
@@ -59,7 +59,7 @@ impl Past {
     }
 
     /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in
-    /// [`after`](Self::after).
+    /// [`start_plus`](Self::start_plus).
     fn period_end(self, now: SystemTime, periods: Periods) -> Option<SystemTime> {
         let (own, current) = (periods.of_run(self.started, self.periods), periods.at(now));
         let set_back = periods.at(self.counts_from.min(now)).end;
@@ -77,12 +77,14 @@ impl Policy {
         self.backoff.is_some() || self.max_attempts.is_some()
     }
 
-    /// `last` is the last run of the job for any key, `same` the last run for the key that is requested, if any.
-    pub(super) fn verdict(&self, now: SystemTime, last: Option<Past>, same: Option<Past>) -> Verdict {
-        let last =
-            last.filter(|_| self.interval.or(self.period).is_some()).map(|past| self.free(now, past, self.interval));
-        let same = same.map(|past| self.free(now, past, None));
-        match [last, same].into_iter().flatten().collect::<Option<Vec<_>>>() {
+    /// `last` is the last run of the job for any key, `last_for_key` the last run for the key that is requested, if
+    /// any.
+    pub(super) fn verdict(&self, now: SystemTime, last: Option<PastRun>, last_for_key: Option<PastRun>) -> Verdict {
+        let last = last
+            .filter(|_| self.interval.or(self.period).is_some())
+            .map(|past| self.next_due(now, past, self.interval));
+        let last_for_key = last_for_key.map(|past| self.next_due(now, past, None));
+        match [last, last_for_key].into_iter().flatten().collect::<Option<Vec<_>>>() {
             None => Verdict::NotDue(None),
             Some(times) => match times.into_iter().max().filter(|&next| next > now) {
                 Some(next) => Verdict::NotDue(Some(next)),
@@ -92,8 +94,8 @@ impl Policy {
     }
 
     /// Returns when the slot of a run is free again. `None` means never.
-    fn free(&self, now: SystemTime, past: Past, slot: Option<Duration>) -> Option<SystemTime> {
-        let next = self.retry_delay(past).or(slot).map(|wait| past.after(now, wait));
+    fn next_due(&self, now: SystemTime, past: PastRun, interval: Option<Duration>) -> Option<SystemTime> {
+        let next = self.retry_delay(past).or(interval).map(|wait| past.start_plus(now, wait));
         let Some(periods) = self.periods() else { return next };
         let Some(end) = past.period_end(now, periods) else { return Some(now) };
         // After a change of the offset or the clock, the run's period may lie ahead. A retry before then would be for
@@ -104,33 +106,33 @@ impl Policy {
     }
 
     /// Returns the time from the start of a run to its retry, or `None` if it gets no retry.
-    fn retry_delay(&self, past: Past) -> Option<Duration> {
+    fn retry_delay(&self, past: PastRun) -> Option<Duration> {
         let backoff = self.backoff.map_or(Duration::ZERO, |(first, max)| {
             let doubled = (1..past.attempt.min(100)).fold(first, |delay, _| max.min(2 * delay));
             past.took + doubled
         });
         match past.end {
-            _ if self.is_last(past.attempt) => None,
-            End::Abandoned => Some(backoff.max(self.abandoned_after)),
-            End::Failed if !self.no_retry_after_failure => Some(backoff),
-            End::Failed | End::Succeeded => None,
+            _ if self.is_last_attempt(past.attempt) => None,
+            RunEnd::Abandoned => Some(backoff.max(self.abandoned_after)),
+            RunEnd::Failed if !self.no_retry_after_failure => Some(backoff),
+            RunEnd::Failed | RunEnd::Succeeded => None,
         }
     }
 
-    pub(super) fn is_last(&self, attempt: u64) -> bool {
+    pub(super) fn is_last_attempt(&self, attempt: u64) -> bool {
         self.max_attempts.is_some_and(|max| attempt >= max.into())
     }
 
     pub(super) fn is_last_if_failed(&self, attempt: u64) -> bool {
-        self.no_retry_after_failure || self.is_last(attempt)
+        self.no_retry_after_failure || self.is_last_attempt(attempt)
     }
 
-    pub(super) fn gives_up(&self, past: Past) -> bool {
-        past.end != End::Succeeded && self.retry_delay(past).is_none()
+    pub(super) fn gives_up(&self, past: PastRun) -> bool {
+        past.end != RunEnd::Succeeded && self.retry_delay(past).is_none()
     }
 
     /// Returns the number of the attempt that follows `past` now.
-    pub(super) fn next_attempt(&self, now: SystemTime, past: Past) -> u64 {
+    pub(super) fn next_attempt(&self, now: SystemTime, past: PastRun) -> u64 {
         let is_same_period = self.periods().is_none_or(|periods| past.period_end(now, periods).is_some());
         if is_same_period && self.retry_delay(past).is_some() { past.attempt.saturating_add(1) } else { 1 }
     }
@@ -142,15 +144,21 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
     const NOW: SystemTime = SystemTime::UNIX_EPOCH;
-    const SUCCESS: Past =
-        Past { started: NOW, counts_from: NOW, took: Duration::ZERO, end: End::Succeeded, attempt: 1, periods: None };
+    const SUCCESS: PastRun = PastRun {
+        started: NOW,
+        counts_from: NOW,
+        took: Duration::ZERO,
+        end: RunEnd::Succeeded,
+        attempt: 1,
+        periods: None,
+    };
 
     fn hourly() -> Policy {
         Policy { interval: Some(HOUR), ..Policy::default() }
     }
 
-    fn past(end: End, ago: Duration) -> Option<Past> {
-        Some(Past { started: NOW - ago, counts_from: NOW - ago, end, ..SUCCESS })
+    fn past(end: RunEnd, ago: Duration) -> Option<PastRun> {
+        Some(PastRun { started: NOW - ago, counts_from: NOW - ago, end, ..SUCCESS })
     }
 
     #[test]
@@ -161,38 +169,38 @@ mod tests {
     #[test]
     fn an_interval_is_over_to_the_microsecond() {
         const MICROSECOND: Duration = Duration::from_micros(1);
-        let ran = |ago| hourly().verdict(NOW, past(End::Succeeded, ago), None);
+        let ran = |ago| hourly().verdict(NOW, past(RunEnd::Succeeded, ago), None);
         assert_eq!(ran(HOUR - MICROSECOND), Verdict::NotDue(Some(NOW + MICROSECOND)));
         assert_eq!(ran(HOUR), Verdict::Due);
     }
 
     #[test]
     fn a_key_that_succeeded_is_never_due_again() {
-        let ran = past(End::Succeeded, 1000 * HOUR);
+        let ran = past(RunEnd::Succeeded, 1000 * HOUR);
         assert_eq!(Policy::default().verdict(NOW, ran, ran), Verdict::NotDue(None));
         assert_eq!(Policy::default().verdict(NOW, ran, None), Verdict::Due, "another key");
     }
 
     #[test]
-    fn with_both_options_both_must_allow_it() {
-        let (lately, long_ago) = (past(End::Succeeded, HOUR / 2), past(End::Succeeded, 2 * HOUR));
-        assert_eq!(hourly().verdict(NOW, lately, None), Verdict::NotDue(Some(NOW + HOUR / 2)), "a new key, too soon");
+    fn with_an_interval_and_a_key_both_must_allow_the_run() {
+        let (recent, long_ago) = (past(RunEnd::Succeeded, HOUR / 2), past(RunEnd::Succeeded, 2 * HOUR));
+        assert_eq!(hourly().verdict(NOW, recent, None), Verdict::NotDue(Some(NOW + HOUR / 2)), "a new key, too soon");
         assert_eq!(hourly().verdict(NOW, long_ago, long_ago), Verdict::NotDue(None), "an old key, late enough");
         assert_eq!(hourly().verdict(NOW, long_ago, None), Verdict::Due);
     }
 
     #[test]
-    fn a_failed_run_frees_its_slot_or_keeps_it() {
-        let failed = past(End::Failed, HOUR / 2);
-        let keeps = Policy { no_retry_after_failure: true, ..hourly() };
+    fn a_failed_run_is_due_again_at_once_unless_retries_are_off() {
+        let failed = past(RunEnd::Failed, HOUR / 2);
+        let no_retry = Policy { no_retry_after_failure: true, ..hourly() };
         assert_eq!(hourly().verdict(NOW, failed, failed), Verdict::Due);
-        assert_eq!(keeps.verdict(NOW, failed, None), Verdict::NotDue(Some(NOW + HOUR / 2)));
-        assert_eq!(keeps.verdict(NOW, None, failed), Verdict::NotDue(None));
+        assert_eq!(no_retry.verdict(NOW, failed, None), Verdict::NotDue(Some(NOW + HOUR / 2)));
+        assert_eq!(no_retry.verdict(NOW, None, failed), Verdict::NotDue(None));
     }
 
     #[test]
-    fn an_abandoned_run_frees_its_slot_at_once_or_after_the_stated_time() {
-        let abandoned = past(End::Abandoned, HOUR / 2);
+    fn an_abandoned_run_is_due_again_at_once_or_after_the_configured_time() {
+        let abandoned = past(RunEnd::Abandoned, HOUR / 2);
         let later = Policy { abandoned_after: 2 * HOUR, ..hourly() };
         assert_eq!(hourly().verdict(NOW, abandoned, abandoned), Verdict::Due);
         assert_eq!(later.verdict(NOW, abandoned, None), Verdict::NotDue(Some(NOW + HOUR * 3 / 2)));
@@ -200,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn a_run_far_in_the_future_counts_as_one_of_when_it_was_first_seen() {
+    fn a_run_far_in_the_future_counts_from_when_it_was_first_seen() {
         let seen = |counts_from| {
-            let ahead = Some(Past { started: NOW + 1000 * HOUR, counts_from, ..SUCCESS });
+            let ahead = Some(PastRun { started: NOW + 1000 * HOUR, counts_from, ..SUCCESS });
             hourly().verdict(NOW, ahead, None)
         };
         assert_eq!(seen(NOW + 1000 * HOUR), Verdict::NotDue(Some(NOW + HOUR)), "now");
@@ -214,16 +222,16 @@ mod tests {
     #[test]
     fn a_run_that_seemed_to_be_in_the_future_counts_from_its_start_once_the_clock_is_right() {
         let verdict = |started: SystemTime| {
-            hourly().verdict(NOW, Some(Past { started, counts_from: NOW - HOUR * 3, ..SUCCESS }), None)
+            hourly().verdict(NOW, Some(PastRun { started, counts_from: NOW - HOUR * 3, ..SUCCESS }), None)
         };
         assert_eq!(verdict(NOW - HOUR / 4), Verdict::NotDue(Some(NOW + HOUR * 3 / 4)));
         assert_eq!(verdict(NOW - HOUR), Verdict::Due);
     }
 
     #[test]
-    fn a_run_that_seems_to_be_soon_counts_from_its_start() {
+    fn a_run_less_than_an_interval_in_the_future_counts_from_its_start() {
         let started = NOW + HOUR / 4;
-        let soon = Some(Past { started, counts_from: NOW, ..SUCCESS });
+        let soon = Some(PastRun { started, counts_from: NOW, ..SUCCESS });
         assert_eq!(hourly().verdict(NOW, soon, None), Verdict::NotDue(Some(started + HOUR)));
     }
 
@@ -231,7 +239,7 @@ mod tests {
     fn the_backoff_stays_at_its_limit_after_any_number_of_attempts() {
         let policy = Policy { backoff: Some((HOUR, 5 * HOUR)), ..Policy::default() };
         for attempt in [4, 32, 33, u64::MAX] {
-            assert_eq!(policy.retry_delay(Past { end: End::Failed, attempt, ..SUCCESS }), Some(5 * HOUR));
+            assert_eq!(policy.retry_delay(PastRun { end: RunEnd::Failed, attempt, ..SUCCESS }), Some(5 * HOUR));
         }
     }
 
@@ -240,11 +248,11 @@ mod tests {
 
         /// Steps of so many minutes, after each of which the clock may be set back and an attempt is made.
         #[test]
-        fn whenever_the_clock_is_set_back_runs_are_an_interval_apart_and_not_much_more_than_two(
+        fn runs_stay_one_to_about_two_intervals_apart_when_the_clock_is_set_back(
             steps in proptest::collection::vec((1..40_u32, proptest::prop_oneof![8 => 0..1_u32, 1 => 1..300_u32]), 1..100)
         ) {
             const MINUTE: Duration = Duration::from_secs(60);
-            let (mut clock, mut past) = (NOW, None::<Past>);
+            let (mut clock, mut past) = (NOW, None::<PastRun>);
             // In real time: since the last run, and since the last run or setting of the clock.
             let (mut since_run, mut undisturbed) = (HOUR, Duration::ZERO);
             for (minutes, back) in steps {
@@ -253,7 +261,7 @@ mod tests {
                 undisturbed = if back > 0 { Duration::ZERO } else { undisturbed + MINUTE * minutes };
                 if hourly().verdict(clock, past, None) == Verdict::Due {
                     assert!(since_run >= HOUR, "the next run after {since_run:?}");
-                    past = Some(Past { started: clock, counts_from: clock, ..SUCCESS });
+                    past = Some(PastRun { started: clock, counts_from: clock, ..SUCCESS });
                     (since_run, undisturbed) = (Duration::ZERO, Duration::ZERO);
                 } else if let Some(past) = &mut past {
                     past.counts_from = past.counts_from.min(clock);

@@ -138,8 +138,8 @@ pub enum JobError {
     NotRecorded {
         /// The job.
         job: LockName,
-        /// Diesel's error. [`NotFound`](diesel::result::Error::NotFound) if the row of this run is gone, or now belongs
-        /// to another run.
+        /// Diesel's error. [`NotFound`](diesel::result::Error::NotFound) if the row of this run is gone, or now
+        /// belongs to another run.
         r#source: Diesel,
     },
 

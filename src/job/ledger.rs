@@ -81,7 +81,7 @@ pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> 
 
 /// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left
 /// uncommitted: both or neither. Returns `NotFound` if the last run in the ledger is not of this session.
-pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
     // Not retried if the server rolled back the transaction: what the closure wrote would be missing.
     let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
     if written.map_err(|failed| failed.error)? == 0 {
@@ -94,15 +94,16 @@ pub(super) async fn succeed<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: 
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }
-    let has_ended = |rows: Vec<Row>| rows.iter().any(|row| row.is_own() && row.has_ended());
+    let has_ended = |rows: Vec<Row>| rows.iter().any(|row| row.is_from_this_session() && row.has_ended());
     if read::<D, C>(conn, &sql::read(rows)).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
 }
 
 /// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns
-/// `NotFound` as [`succeed`] does. Then nothing is rolled back, because this may be another session, which the closure
-/// swapped in.
-pub(super) async fn fail<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
-    if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_own) {
+/// `NotFound` as [`commit_success`] does. Then nothing is rolled back, because this may be another session, which the
+/// closure swapped in.
+pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
+    if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_from_this_session)
+    {
         return Err(Error::NotFound);
     }
     let written = retry!(D, conn, RetryOn::Rollback, write_failure::<D, C>(conn, rows, end).await);
@@ -123,7 +124,7 @@ async fn write_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Frag
 async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
     for pause in pauses() {
         let written = D::change(conn, end.clone()).await?;
-        if written > 0 || !D::rows(conn, sql::read(rows)).await?.iter().any(Row::is_own) {
+        if written > 0 || !D::rows(conn, sql::read(rows)).await?.iter().any(Row::is_from_this_session) {
             return Ok(written);
         }
         D::pause(pause).await;

@@ -27,27 +27,27 @@ impl SingletonJob {
         // If the table can be read, only a privilege is missing, and the server's error names it.
         if failed.is_no_table() {
             let autocommits = self.snapshot::<D, C>(conn).await?.autocommits();
-            ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.unusable(failed))?;
+            ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
         }
-        Err(self.unwritable(failed))
+        Err(self.write_error(failed))
     }
 
     pub(super) async fn remove_keys<D: Driver<C>, C>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
-        let unusable = |failed: Failed| self.unusable(failed);
-        let before = server_time::<D, C>(conn).await.map_err(|error| self.interrupted(error))?;
+        let ledger_error = |failed: Failed| self.ledger_error(failed);
+        let before = server_time::<D, C>(conn).await.map_err(|error| self.connection_error(error))?;
         let before = before.checked_sub(age).unwrap_or(UNIX_EPOCH);
         let (job, mut after, mut removed) = (self.name().as_str(), None, 0);
         loop {
             let query = sql::old_keys(job, before, after.as_deref());
             let old = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await);
-            let old: Vec<(Vec<u8>, bool)> = old.map_err(|failed| self.unreadable(failed))?;
+            let old: Vec<(Vec<u8>, bool)> = old.map_err(|failed| self.read_error(failed))?;
             after = old.last().map(|(key, _)| key.clone());
-            let keys = self.not_running::<D, C>(conn, old).await?;
-            commit_with_retry::<D, C>(conn).await.map_err(unusable)?;
+            let keys = self.keys_not_running::<D, C>(conn, old).await?;
+            commit_with_retry::<D, C>(conn).await.map_err(ledger_error)?;
             if !keys.is_empty() {
                 let remove = sql::remove_keys(job, before, &keys);
-                removed += ledger::write::<D, C>(conn, &remove, false).await.map_err(unusable)? as u64;
+                removed += ledger::write::<D, C>(conn, &remove, false).await.map_err(ledger_error)? as u64;
             }
             if after.is_none() {
                 return Ok(removed);
@@ -55,7 +55,7 @@ impl SingletonJob {
         }
     }
 
-    async fn not_running<D: Driver<C>, C>(
+    async fn keys_not_running<D: Driver<C>, C>(
         &self,
         conn: &mut C,
         old: Vec<(Vec<u8>, bool)>,
@@ -77,6 +77,6 @@ impl SingletonJob {
     async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;
-        commit_first::<D, C>(conn).await.map_err(|failed| self.unusable(failed))
+        commit_first::<D, C>(conn).await.map_err(|failed| self.ledger_error(failed))
     }
 }

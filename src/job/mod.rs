@@ -5,9 +5,9 @@ mod blocking;
 mod check;
 mod due;
 mod error;
+mod flags;
 mod ledger;
 mod maintenance;
-mod marks;
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
 mod outcome;

@@ -11,7 +11,7 @@ use diesel::result::QueryResult;
 
 use super::{
     JobError, JobOutcome, JobRun, JobStatus, LedgerEntry, LedgerError, ledger,
-    protocol::{Skip, UNRECORDED, text_of_panic},
+    protocol::{Skip, UNRECORDED, panic_text},
     start::Started,
     status,
 };
@@ -287,7 +287,7 @@ impl SingletonJob {
     {
         let job = job::SingletonJob { is_kept_alive: true, ..self.0.clone() };
         Self(job.clone()).run_with(conn, async move |conn, run| {
-            let (watch, interval) = job.watch::<Nonblocking, C>(conn).await?;
+            let (watch, interval) = job.create_watch::<Nonblocking, C>(conn).await?;
             keep_alive_while(conn, interval, &watch, work(&watch, run)).await
         })
     }
@@ -327,7 +327,7 @@ impl SingletonJob {
     ) -> impl Future<Output = Result<LockName, JobError>> + Send {
         async move {
             let mut conn = poison_on_drop(conn);
-            let result = self.0.on::<Nonblocking, C>(&mut conn).await.map(|job| job.lock_name());
+            let result = self.0.resolve_database::<Nonblocking, C>(&mut conn).await.map(|job| job.lock_name());
             finished(conn, result)
         }
     }
@@ -485,7 +485,7 @@ where
     // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
     active.tracker().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
     let Section { value, waited, held, error } = active.finish(ran).await.section;
-    job.released(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
+    job.final_outcome(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }
 
 /// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against
@@ -526,10 +526,11 @@ where
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
     match value {
         Ok(value) => {
-            job.end::<Nonblocking, _, T, E>(active.conn(), &started, Section { value, waited, held, error }).await
+            job.finish_run::<Nonblocking, _, T, E>(active.conn(), &started, Section { value, waited, held, error })
+                .await
         }
         Err(panic) => {
-            job.fail::<Nonblocking, _>(active.conn(), &started, text_of_panic(&*panic)).await;
+            job.record_failure::<Nonblocking, _>(active.conn(), &started, panic_text(&*panic)).await;
             resume_unwind(panic)
         }
     }
@@ -555,5 +556,5 @@ async fn start<C: AnyConnection>(job: &job::SingletonJob, conn: &mut C, autocomm
     }
     let mut active = acquire(job, conn, job.start_lock()?).await?;
     let started = job.start::<Nonblocking, C>(active.conn(), autocommits).await;
-    job.started(active.finish(started).await.section)
+    job.start_result(active.finish(started).await.section)
 }

@@ -94,7 +94,7 @@ impl SingletonJob {
     }
 
     /// Returns the last run for this job's key, periods or interval.
-    pub(super) fn own_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
+    pub(super) fn relevant_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
         match (&self.key, self.policy.period, self.policy.interval) {
             (Some(_), ..) => snapshot.key.as_ref(),
             (_, Some(_), _) => snapshot.last_period(),
@@ -104,7 +104,7 @@ impl SingletonJob {
     }
 
     /// Returns the job with the locks that it has on this connection.
-    pub(super) async fn on<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Self, JobError> {
+    pub(super) async fn resolve_database<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Self, JobError> {
         if !self.is_per_database {
             return Ok(self.clone());
         }
@@ -129,10 +129,11 @@ impl SingletonJob {
         Ok((Names::One(self.job_lock()), Request { idle_limit: None, ..lock.request()? }))
     }
 
-    /// Does all that comes before the lock. Returns the results of [`on`](Self::on) and [`precheck`](Self::precheck).
+    /// Does all that comes before the lock. Returns the results of [`resolve_database`](Self::resolve_database) and
+    /// [`precheck`](Self::precheck).
     pub(super) async fn prepare<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Self, bool), Skip> {
         let autocommits = self.precheck::<D, C>(conn).await?;
-        Ok((self.on::<D, C>(conn).await?, autocommits))
+        Ok((self.resolve_database::<D, C>(conn).await?, autocommits))
     }
 
     /// Skips the run without a lock, if the ledger is certain that it is not due. Otherwise returns whether the session
@@ -147,17 +148,17 @@ impl SingletonJob {
         }
         match commit_first::<D, C>(conn).await {
             // The server may have rolled back instead, and the next commit would succeed.
-            Err(failed) if failed.number.is_some() => return Err(self.unusable(failed).into()),
+            Err(failed) if failed.number.is_some() => return Err(self.ledger_error(failed).into()),
             // Any other failure comes again under the lock, and is reported then.
             Err(_) => return Ok(false),
             Ok(()) => {}
         }
-        let Ok(snapshot) = self.read::<D, C>(conn).await else { return Ok(false) };
+        let Ok(snapshot) = self.snapshot_for_run::<D, C>(conn).await else { return Ok(false) };
         if ledger::end_read::<D, C>(conn, snapshot.autocommits()).await.is_err() {
             return Ok(false);
         }
         if let Verdict::NotDue(next) = self.verdict(&snapshot)
-            && self.deciding_rows(&snapshot).into_iter().flatten().all(|row| self.is_certain(row))
+            && self.deciding_rows(&snapshot).into_iter().flatten().all(|row| self.is_conclusive(row))
         {
             return Err(self.not_due(&snapshot, next));
         }
@@ -168,7 +169,7 @@ impl SingletonJob {
         Ok(snapshot.autocommits())
     }
 
-    fn is_certain(&self, row: &Row) -> bool {
+    fn is_conclusive(&self, row: &Row) -> bool {
         let is_final = row.reader.reads_committed && row.has_ended() && !row.is_in_future();
         if self.needs_upgrade() || self.wait.is_some() {
             is_final || !row.is_for_key() && !self.depends_on_job_row()
@@ -180,11 +181,11 @@ impl SingletonJob {
 
     pub(super) async fn snapshot<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
         let query = sql::snapshot(self.name().as_str(), self.key.as_deref(), &self.policy);
-        ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.unreadable(failed))
+        ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.read_error(failed))
     }
 
     /// Reads the rows for a run, which may need the upgraded table.
-    pub(super) async fn read<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
+    pub(super) async fn snapshot_for_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
         let snapshot = self.snapshot::<D, C>(conn).await?;
         if self.needs_upgrade() && !snapshot.rows().all(Row::is_upgraded) {
             return Err(JobError::OutdatedLedger { job: self.name().clone() });
@@ -198,13 +199,15 @@ impl SingletonJob {
     }
 
     pub(super) fn verdict(&self, snapshot: &Snapshot) -> Verdict {
-        let [last, same] = self.deciding_rows(snapshot).map(|row| row?.past());
-        snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, same))
+        let [last, last_for_key] = self.deciding_rows(snapshot).map(|row| row?.past_run());
+        snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, last_for_key))
     }
 
     /// Explains a job that is not due. Its last run must not be running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
-        if let Some(past) = self.own_row(snapshot).and_then(Row::past).filter(|&past| self.policy.gives_up(past)) {
+        if let Some(past) =
+            self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
+        {
             let error =
                 JobError::GivenUp { job: self.name().clone(), key: self.key.clone(), attempts: past.attempt, next };
             if self.fails_if_given_up {
@@ -222,15 +225,15 @@ impl SingletonJob {
             }
             _ => None,
         };
-        ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.unusable(failed))?;
+        ledger::end_read::<D, C>(conn, false).await.map_err(|failed| self.ledger_error(failed))?;
         holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.into()))))
     }
 
     /// Explains a lock that was not acquired.
     pub(super) async fn not_acquired<D: Driver<C>, C>(&self, conn: &mut C, error: NamedLockError) -> Skip {
         let NamedLockError::Timeout { name, holder, .. } = error else { return JobError::from(error).into() };
-        let tells_keys_apart = name == self.job_lock() && (self.wait.is_some() || self.has_key_lock);
-        let Some(key) = self.key.clone().filter(|_| tells_keys_apart) else { return Skip::Busy(holder) };
+        let distinguishes_keys = name == self.job_lock() && (self.wait.is_some() || self.has_key_lock);
+        let Some(key) = self.key.clone().filter(|_| distinguishes_keys) else { return Skip::Busy(holder) };
         if let Err(skip) = self.skip_if_running::<D, C>(conn).await {
             return skip;
         }
@@ -241,7 +244,7 @@ impl SingletonJob {
     }
 
     /// Returns the watch of a run that is kept alive, and the time between its pings.
-    pub(super) async fn watch<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Watch, Duration), JobError> {
+    pub(super) async fn create_watch<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Watch, Duration), JobError> {
         let start = Instant::now();
         let broken = |source| NamedLockError::Broken { name: self.lock_name(), source };
         let limit = longest_idle_time::<D, C>(conn).await.map_err(broken)?;
@@ -250,7 +253,7 @@ impl SingletonJob {
 
     /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and
     /// knows of a lost lock.
-    pub(super) async fn end<D, C, T, E>(
+    pub(super) async fn finish_run<D, C, T, E>(
         &self,
         conn: &mut C,
         started: &Started,
@@ -260,26 +263,26 @@ impl SingletonJob {
         D: Driver<C>,
         E: From<JobError> + Display,
     {
-        match self.result(section) {
+        match self.closure_result(section) {
             Ok(value) => match self.record_end::<D, C>(conn, started, None).await {
                 Ok(()) => Ok(JobOutcome::Ran(value)),
                 Err(source) => Err(JobError::NotRecorded { job: self.name().clone(), source }.into()),
             },
             Err(error) => {
-                self.fail::<D, C>(conn, started, text(&error)).await;
+                self.record_failure::<D, C>(conn, started, error_text(&error)).await;
                 Err(error)
             }
         }
     }
 
     /// Records a failure, while an error or a panic is on its way to the caller.
-    pub(super) async fn fail<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
+    pub(super) async fn record_failure<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
         let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
         if let Err(error) = &recorded {
             warn!(target: TARGET, "job `{}`: could not record the run's result: {error}", self.name());
         }
         let JobRun { key, attempt, .. } = &started.run;
-        if self.policy.is_last(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
+        if self.policy.is_last_attempt(*attempt) || recorded.is_ok() && self.policy.is_last_if_failed(*attempt) {
             warn!(target: TARGET, "job `{}`: {}", self.name(), given_up(key, *attempt));
         }
     }
@@ -295,8 +298,8 @@ impl SingletonJob {
         let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
         let end = sql::end(rows, error, started.is_upgraded);
         match error {
-            None => ledger::succeed::<D, C>(conn, rows, &end).await?,
-            Some(_) => ledger::fail::<D, C>(conn, rows, &end).await?,
+            None => ledger::commit_success::<D, C>(conn, rows, &end).await?,
+            Some(_) => ledger::commit_failure::<D, C>(conn, rows, &end).await?,
         }
         if let Some(lock) = self.key_lock().filter(|_| started.is_in_job_row)
             && let Err(failed) = ledger::update::<D, C>(conn, &sql::end_in_job_row(rows.job, &lock, error)).await
@@ -307,17 +310,17 @@ impl SingletonJob {
     }
 
     /// Returns the outcome for the caller, once the lock is released, or is known to be lost.
-    pub(super) fn released<T, E: From<JobError>>(
+    pub(super) fn final_outcome<T, E: From<JobError>>(
         &self,
         section: Section<Result<JobOutcome<T>, E>>,
     ) -> Result<JobOutcome<T>, E> {
         // With a ledger, the lock was still held when the closure had ended. A later loss can't matter to it.
-        if self.has_ledger() { section.value } else { self.result(section) }
+        if self.has_ledger() { section.value } else { self.closure_result(section) }
     }
 
     /// Returns the result of the closure, or the loss of its lock. A loss names the idle limit if that may have caused
     /// it.
-    fn result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
+    fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
         let Some(mut error) = section.error else { return section.value };
         // The server counts from the last statement, which came before the closure. So the limit is not compared
         // exactly.
@@ -334,44 +337,44 @@ impl SingletonJob {
         section.value.and_then(|_| Err(JobError::from(error).into()))
     }
 
-    pub(super) fn unreadable(&self, failed: Failed) -> JobError {
+    pub(super) fn read_error(&self, failed: Failed) -> JobError {
         match failed.is_no_table() {
             true => JobError::NoLedger { job: self.name().clone(), source: failed.error },
-            false => self.unusable(failed),
+            false => self.ledger_error(failed),
         }
     }
 
-    pub(super) fn unwritable(&self, failed: Failed) -> JobError {
+    pub(super) fn write_error(&self, failed: Failed) -> JobError {
         match failed.number {
             Some(UNKNOWN_COLUMN) => JobError::OutdatedLedger { job: self.name().clone() },
-            _ => self.unusable(failed),
+            _ => self.ledger_error(failed),
         }
     }
 
-    pub(super) fn unusable(&self, failed: Failed) -> JobError {
+    pub(super) fn ledger_error(&self, failed: Failed) -> JobError {
         JobError::Ledger { job: self.name().clone(), is_transient: failed.is_transient(), source: failed.error }
     }
 
     /// For a statement that needs no table, and so fails only with its connection.
-    pub(super) fn interrupted(&self, error: Error) -> JobError {
-        self.unusable(Failed { number: None, error })
+    pub(super) fn connection_error(&self, error: Error) -> JobError {
+        self.ledger_error(Failed { number: None, error })
     }
 }
 
 /// Returns the error's text. In the alternate form, `anyhow` and similar crates include the causes.
 ///
 /// An error whose text can't be formatted is still a failure.
-fn text(error: &impl Display) -> String {
+fn error_text(error: &impl Display) -> String {
     let mut text = String::new();
     match catch_unwind(AssertUnwindSafe(|| write!(text, "{error:#}"))) {
         Ok(Ok(())) => {}
         Ok(Err(_)) => text.push_str(" (its text could not be formatted)"),
-        Err(panic) => text.push_str(&format!(" (its text {})", text_of_panic(&*panic))),
+        Err(panic) => text.push_str(&format!(" (its text {})", panic_text(&*panic))),
     }
     text
 }
 
-pub(super) fn text_of_panic(panic: &(dyn Any + Send)) -> String {
+pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
     format!("panicked: {}", text.unwrap_or("with a payload that is not a string"))

@@ -10,8 +10,8 @@ use diesel::{
 };
 
 use super::{
-    due::{End, Past},
-    marks::Marks,
+    due::{PastRun, RunEnd},
+    flags::RunFlags,
     outcome::{JobState, JobStatus},
     period::{PERIOD_KEY, Periods},
     server_time::{Micros, ServerTime},
@@ -50,8 +50,8 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in the
-    /// period row.
+    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in
+    /// the period row.
     pub(super) old_key_runs: Option<u64>,
 }
 
@@ -93,8 +93,8 @@ impl Row {
         (self.runs, self.started) == (other.runs, other.started)
     }
 
-    pub(super) fn marks(&self) -> Option<Marks> {
-        Marks::decode(self.tracked.waived_run?, self.runs)
+    pub(super) fn flags(&self) -> Option<RunFlags> {
+        RunFlags::decode(self.tracked.waived_run?, self.runs)
     }
 
     /// Applies to the period row a `make_due` since its run. Every release records that in the job's row.
@@ -109,7 +109,7 @@ impl Row {
     }
 
     /// Whether the session that read it has written it.
-    pub(super) fn is_own(&self) -> bool {
+    pub(super) fn is_from_this_session(&self) -> bool {
         ConnectionId::from_column(self.reader.connection_id) == self.connection_id
     }
 
@@ -146,11 +146,11 @@ impl Row {
     }
 
     /// Returns the run, which must not be running, or `None` if the job was made due after its start.
-    pub(super) fn past(&self) -> Option<Past> {
+    pub(super) fn past_run(&self) -> Option<PastRun> {
         let end = match (self.ended, &self.error) {
-            (None, _) => End::Abandoned,
-            (Some(_), None) => End::Succeeded,
-            (Some(_), Some(_)) => End::Failed,
+            (None, _) => RunEnd::Abandoned,
+            (Some(_), None) => RunEnd::Succeeded,
+            (Some(_), Some(_)) => RunEnd::Failed,
         };
         let attempt = match self.untracked_runs() {
             // Nothing tells how many of them belong to this period or interval.
@@ -159,7 +159,7 @@ impl Row {
         };
         let took = self.ended.and_then(|ended| ended.0.duration_since(self.started.0).ok()).unwrap_or_default();
         let periods = self.tracked.key_lock.as_ref().and_then(|stored| Periods::decode(&text(stored)));
-        let past = Past { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt, periods };
+        let past = PastRun { started: self.started.0, counts_from: self.counts_from.0, took, end, attempt, periods };
         (self.tracked.waived_run != Some(self.runs)).then_some(past)
     }
 
@@ -172,9 +172,9 @@ impl Row {
             (None, _) => JobState::Abandoned,
         };
         let (succeeded, failures) = self.corrections((state == JobState::Abandoned).into());
-        let given_up = self.marks().is_some_and(|marks| match state {
-            JobState::Failed { .. } => marks.is_last_if_failed,
-            JobState::Abandoned => marks.is_last_if_abandoned,
+        let given_up = self.flags().is_some_and(|flags| match state {
+            JobState::Failed { .. } => flags.is_last_if_failed,
+            JobState::Abandoned => flags.is_last_if_abandoned,
             JobState::Running | JobState::Succeeded { .. } => false,
         });
         JobStatus {

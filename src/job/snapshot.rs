@@ -45,7 +45,7 @@ impl Snapshot {
 
     /// Whether this release has run a period of the job.
     pub(super) fn has_periods(&self) -> bool {
-        self.period.is_some() || self.job.as_ref().and_then(Row::marks).is_some_and(|marks| marks.is_for_period)
+        self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
 
     /// Returns the last run that counts for a period.
@@ -56,7 +56,7 @@ impl Snapshot {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));
         let only_keys_ran_since = self.period.as_ref().is_some_and(|period| period.is_same_run(job))
-            || job.marks().is_some_and(|marks| marks.is_for_key)
+            || job.flags().is_some_and(|flags| flags.is_for_key)
             || job.old_key_runs.is_some_and(|runs| runs >= runs_since);
         if only_keys_ran_since { self.period.as_ref() } else { Some(job) }
     }

@@ -19,7 +19,7 @@ use diesel::{
 
 use super::{
     due::Policy,
-    marks::{self, Marks},
+    flags::{self, RunFlags},
     period::PERIOD_KEY,
     row::{Row, RowSqlType},
     server_time::Micros,
@@ -147,7 +147,7 @@ pub(super) struct Values {
     pub(super) succeeded: Option<SystemTime>,
     pub(super) failures: Option<u64>,
     pub(super) key_lock: Option<String>,
-    pub(super) marks: Marks,
+    pub(super) flags: RunFlags,
 }
 
 /// Each `SELECT` has a `LIMIT`, which overrides the session's `sql_select_limit`.
@@ -191,14 +191,14 @@ fn is_key() -> Fragment {
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
-    let is_unmarked = || sql("(waived_run > runs AND waived_run MOD ? = runs) IS NOT TRUE", [number(marks::UNIT)]);
-    let old_keys = || sql("? AND ? AND ?", [others(), is_key(), is_unmarked()]);
+    let has_no_flags = || sql("(waived_run > runs AND waived_run MOD ? = runs) IS NOT TRUE", [number(flags::UNIT)]);
+    let old_keys = || sql("? AND ? AND ?", [others(), is_key(), has_no_flags()]);
     let has_periods = if has_periods { raw("TRUE") } else { sql("? IS NOT NULL", [period_start()]) };
     sql(
         "IF(job_key = x'' AND ? AND ? \
          AND EXISTS (SELECT 1 ? AND started_at = named_lock_ledger.started_at AND connection_id = named_lock_ledger.connection_id), \
          (SELECT CAST(SUM(runs) AS UNSIGNED) ? AND (started_at < ?) IS NOT TRUE), NULL)",
-        [is_unmarked(), has_periods, old_keys(), old_keys(), period_start()],
+        [has_no_flags(), has_periods, old_keys(), old_keys(), period_start()],
     )
 }
 
@@ -265,7 +265,7 @@ fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fr
             ("succeeded_at", values.succeeded.map(time)),
             ("failures", values.failures.map(number)),
             ("key_lock", Some(values.key_lock.as_ref().map_or(raw("NULL"), bytes))),
-            ("waived_run", Some(number(values.marks.encode(values.runs)))),
+            ("waived_run", Some(number(values.flags.encode(values.runs)))),
         ]);
     }
     columns
@@ -289,18 +289,18 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fra
 /// Counts the end of a run under `key_lock` in the row of its job. That row ends too, unless another key has started
 /// since.
 pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>) -> Fragment {
-    let is_own = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
+    let is_this_run = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
     let result = match error {
         None => raw("succeeded_at = UTC_TIMESTAMP(6), failures = 0"),
         Some(error) => {
-            sql("failures = failures + 1, error = IF(?, ?, CAST(error AS BINARY))", [is_own(), bytes(error)])
+            sql("failures = failures + 1, error = IF(?, ?, CAST(error AS BINARY))", [is_this_run(), bytes(error)])
         }
     };
     // Without the cast, MySQL 8.0 garbles the time in a session with a character set such as `ucs2`.
     sql(
         "UPDATE named_lock_ledger SET ?, ended_at = CAST(IF(?, UTC_TIMESTAMP(6), ended_at) AS DATETIME(6)), \
          key_lock = IF(?, NULL, key_lock) WHERE job = ? AND job_key = x''",
-        [result, is_own(), is_own(), bytes(job)],
+        [result, is_this_run(), is_this_run(), bytes(job)],
     )
 }
 

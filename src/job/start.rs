@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use super::{
     due::Verdict,
     error::JobError,
+    flags::RunFlags,
     ledger,
-    marks::Marks,
     outcome::JobRun,
     period::Periods,
     protocol::Skip,
@@ -46,7 +46,7 @@ impl SingletonJob {
             None => (self.read_if_due::<D, C>(conn, autocommits).await?, None),
         };
         let is_in_job_row = self.depends_on_job_row() || !self.has_periods::<D, C>(conn, &snapshot).await?;
-        let values = self.values(&snapshot, is_in_job_row);
+        let values = self.start_values(&snapshot, is_in_job_row);
         let period = self.policy.periods().zip(at).map(|(periods, at)| periods.at(at));
         let run = JobRun { period, key: self.key.clone(), attempt: values[usize::from(self.key.is_some())].attempt };
         let rows = Rows { with_job_row: is_in_job_row, ..self.rows() };
@@ -56,7 +56,7 @@ impl SingletonJob {
             // Without a row, the format of the table was unknown. The old columns are enough unless an option needs
             // more.
             if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
-                return Err(self.unwritable(failed).into());
+                return Err(self.write_error(failed).into());
             }
             start.is_upgraded = false;
         }
@@ -65,9 +65,9 @@ impl SingletonJob {
 
     /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure
     /// has run.
-    pub(super) fn started(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
+    pub(super) fn start_result(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
         let started = section.value?;
-        section.error.map_or(Ok(started), |error| Err(self.interrupted(error.into()).into()))
+        section.error.map_or(Ok(started), |error| Err(self.connection_error(error.into()).into()))
     }
 
     /// Returns the rows and the server's time, once the period that is due has begun.
@@ -82,7 +82,7 @@ impl SingletonJob {
             let snapshot = self.read_if_due::<D, C>(conn, autocommits).await?;
             let clock = match snapshot.reader() {
                 Some(reader) => reader.now.0,
-                None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.interrupted(error))?,
+                None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.connection_error(error))?,
             };
             // `SET timestamp` stops the clock of a session. The pauses count instead, or the wait would never end.
             let now = last.filter(|&(last_clock, _)| last_clock == clock).map_or(clock, |(_, after_pause)| after_pause);
@@ -96,56 +96,56 @@ impl SingletonJob {
     }
 
     async fn read_if_due<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Snapshot, Skip> {
-        ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.unusable(failed))?;
-        let mut snapshot = self.read::<D, C>(conn).await?;
+        ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
+        let mut snapshot = self.snapshot_for_run::<D, C>(conn).await?;
         if self.may_run_under_other_lock(&snapshot) {
             self.skip_if_running::<D, C>(conn).await?;
             // That run may have ended since the first read.
-            snapshot = self.read::<D, C>(conn).await?;
+            snapshot = self.snapshot_for_run::<D, C>(conn).await?;
         }
         let Verdict::NotDue(next) = self.verdict(&snapshot) else { return Ok(snapshot) };
         let ended = match snapshot.rows().any(Row::is_in_future) {
             true => ledger::write::<D, C>(conn, &sql::count_from_now(self.rows()), false).await.map(drop),
             false => ledger::end_read::<D, C>(conn, snapshot.autocommits()).await,
         };
-        ended.map_err(|failed| self.unusable(failed))?;
+        ended.map_err(|failed| self.ledger_error(failed))?;
         Err(self.not_due(&snapshot, next))
     }
 
     /// Whether this key or period was started by a machine that differs in `lock_per_key` or `per_database`, and has
     /// not ended.
     fn may_run_under_other_lock(&self, snapshot: &Snapshot) -> bool {
-        let open = self.own_row(snapshot).filter(|row| self.rows().key.is_some() && !row.has_ended());
-        open.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
+        let unfinished = self.relevant_row(snapshot).filter(|row| self.rows().key.is_some() && !row.has_ended());
+        unfinished.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
     }
 
     async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
         let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
         match &snapshot.job {
             _ if snapshot.has_periods() => Ok(true),
-            Some(row) if row.is_upgraded() && row.marks().is_none() && is_recent(row) => {
-                ledger::has_no_key::<D, C>(conn, row).await.map_err(|failed| self.unusable(failed))
+            Some(row) if row.is_upgraded() && row.flags().is_none() && is_recent(row) => {
+                ledger::has_no_key::<D, C>(conn, row).await.map_err(|failed| self.ledger_error(failed))
             }
             _ => Ok(false),
         }
     }
 
     /// Returns the values for the job's row, and for that of the key or the period.
-    fn values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
+    fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
         // Unless a key's row names its lock, older releases take the run for abandoned if the job's row does not show
         // it.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
-        let after = |row: Option<&Row>, can_give_up: bool| {
+        let values_after = |row: Option<&Row>, can_give_up: bool| {
             let attempt =
-                row.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past()?))).unwrap_or(1);
+                row.and_then(|row| Some(self.policy.next_attempt(row.reader.now.0, row.past_run()?))).unwrap_or(1);
             let (succeeded, failures) =
-                row.map(|row| row.corrections(self.abandoned(snapshot, row))).unwrap_or_default();
-            let marks = Marks {
+                row.map(|row| row.corrections(self.count_abandoned(snapshot, row))).unwrap_or_default();
+            let flags = RunFlags {
                 is_for_key: self.key.is_some(),
                 is_for_period: self.policy.period.is_some(),
                 is_last_if_failed: can_give_up && self.policy.is_last_if_failed(attempt),
-                is_last_if_abandoned: can_give_up && self.policy.is_last(attempt),
+                is_last_if_abandoned: can_give_up && self.policy.is_last_attempt(attempt),
             };
             Values {
                 runs: next_run(row),
@@ -153,11 +153,14 @@ impl SingletonJob {
                 succeeded,
                 failures,
                 key_lock: lock.as_ref().map(ToString::to_string),
-                marks,
+                flags,
             }
         };
         let Some(periods) = self.policy.periods() else {
-            return [after(snapshot.job.as_ref(), self.depends_on_job_row()), after(snapshot.key.as_ref(), true)];
+            return [
+                values_after(snapshot.job.as_ref(), self.depends_on_job_row()),
+                values_after(snapshot.key.as_ref(), true),
+            ];
         };
         // Either row may be outdated, so both get all values.
         let last = snapshot.last_period().map(|row| row.status(false));
@@ -165,14 +168,14 @@ impl SingletonJob {
             runs: next_run(snapshot.job.as_ref()),
             succeeded: last.as_ref().and_then(|last| last.last_success),
             failures: Some(last.map_or(0, |last| last.failures)),
-            ..after(snapshot.last_period(), true)
+            ..values_after(snapshot.last_period(), true)
         };
         [values.clone(), Values { key_lock: Some(periods.encode()), ..values }]
     }
 
     /// Counts the abandoned runs that this start replaces. The job's row may show another key that is still running
     /// under its own lock. Such a run counts only when its key is started again.
-    fn abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
+    fn count_abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
         let has_key_lock = |row: &Row| row.lock().is_some_and(|lock| lock != self.job_lock());
         u64::from(!row.has_ended() && !has_key_lock(row)) + u64::from(snapshot.key.as_ref().is_some_and(has_key_lock))
     }

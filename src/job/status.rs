@@ -17,10 +17,10 @@ use crate::{driver::Driver, section::queries::who_holds};
 impl SingletonJob {
     pub(super) async fn last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Option<JobStatus>, JobError> {
         self.check_values()?;
-        let mut seen = None;
+        let mut previous = None;
         loop {
             let snapshot = self.snapshot::<D, C>(conn).await?;
-            let Some(row) = self.own_row(&snapshot) else { return Ok(None) };
+            let Some(row) = self.relevant_row(&snapshot) else { return Ok(None) };
             let lock = snapshot.lock_of(row, self.name());
             // A session with the same id may hold the lock for a later run, because ids repeat after a restart of the
             // server.
@@ -31,14 +31,14 @@ impl SingletonJob {
             });
             let holder = match row.has_ended() || is_superseded {
                 true => None,
-                false => who_holds::<D, C>(conn, &lock).await.map_err(|error| self.interrupted(error))?.holder,
+                false => who_holds::<D, C>(conn, &lock).await.map_err(|error| self.connection_error(error))?.holder,
             };
             let status = self.status_of(row, holder == Some(row.connection_id.into()));
             // The lock was looked at after the row was read: the run may have ended in between.
-            if status.state != JobState::Abandoned || seen.as_ref() == Some(&status) {
+            if status.state != JobState::Abandoned || previous.as_ref() == Some(&status) {
                 return Ok(Some(status));
             }
-            seen = Some(status);
+            previous = Some(status);
         }
     }
 
@@ -46,7 +46,7 @@ impl SingletonJob {
     fn status_of(&self, row: &Row, holds_lock: bool) -> JobStatus {
         let mut status = row.status(holds_lock);
         status.given_up |=
-            self.has_ledger() && !holds_lock && row.past().is_some_and(|past| self.policy.gives_up(past));
+            self.has_ledger() && !holds_lock && row.past_run().is_some_and(|past| self.policy.gives_up(past));
         status
     }
 
@@ -56,7 +56,7 @@ impl SingletonJob {
         // The attempts that a period has say nothing about keys.
         let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
         let mut keys = Vec::new();
-        for row in rows.map_err(|failed| self.unreadable(failed))? {
+        for row in rows.map_err(|failed| self.read_error(failed))? {
             let job = Self { key: row.key(), policy: policy.clone(), ..self.clone() };
             if job.status_of(&row, false).given_up
                 && (row.has_ended() || job.last_run::<D, C>(conn).await?.is_some_and(|run| run.given_up))
@@ -81,7 +81,7 @@ pub(super) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Ledger
         // A run that has not ended may still be running, so it is looked up. A name that is not valid was written by
         // hand.
         let status = match (row.has_ended(), SingletonJob::new(job.as_str())) {
-            (false, Ok(of_name)) => SingletonJob { key: key.clone(), ..of_name }.last_run::<D, C>(conn).await?,
+            (false, Ok(named_job)) => SingletonJob { key: key.clone(), ..named_job }.last_run::<D, C>(conn).await?,
             _ => None,
         };
         entries.push(LedgerEntry { job, key, status: status.unwrap_or_else(|| row.status(false)) });
