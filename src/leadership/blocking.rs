@@ -14,7 +14,7 @@ use std::{
 use super::{
     error::CampaignError,
     protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, no_response},
-    step_down::{Requests, StepDown, warn_of_late},
+    step_down::{Requests, StepDown, warn_if_continued_after_loss},
 };
 #[cfg(feature = "fence")]
 use crate::fence::FencingToken;
@@ -217,7 +217,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
 
     /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after
     /// the limit, its thread drops the result, which releases any lock.
-    fn within<T: Send + 'static>(
+    fn run_on_thread<T: Send + 'static>(
         &self,
         limit: Duration,
         step: impl FnOnce(Election) -> Result<T, CampaignError> + Send + 'static,
@@ -242,7 +242,7 @@ impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
 
     async fn connect(&self) -> Result<C, CampaignError> {
         let connect = self.connect.clone();
-        self.within(STEP_TIMEOUT, move |_| connect().map_err(CampaignError::NoConnection))
+        self.run_on_thread(STEP_TIMEOUT, move |_| connect().map_err(CampaignError::NoConnection))
     }
 
     async fn acquire(
@@ -251,14 +251,15 @@ impl<C: AnyConnection + Send + 'static> Candidate<C> for LeaderElection<C> {
         wait: Duration,
         was_checked: bool,
     ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
-        self.within(wait + RESPONSE_LIMIT, move |election| {
+        self.run_on_thread(wait + RESPONSE_LIMIT, move |election| {
             ready(election.check_primary::<Blocking, C>(&mut conn, was_checked))?;
             Ok(election.lock(wait).acquire(conn))
         })
     }
 
     async fn take_over(&self, guard: Self::Guard) -> Result<Leadership<C>, CampaignError> {
-        let (watched, term) = self.within(STEP_TIMEOUT, |election| ready(election.begin_term::<Self, C>(guard)))?;
+        let (watched, term) =
+            self.run_on_thread(STEP_TIMEOUT, |election| ready(election.begin_term::<Self, C>(guard)))?;
         Ok(Leadership::new(watched, term))
     }
 
@@ -301,11 +302,11 @@ pub struct Leadership<C: AnyConnection> {
 impl<C: AnyConnection> Leadership<C> {
     fn new(watched: WatchedGuard<NamedLockGuard<C>>, term: Term) -> Self {
         let requests = Arc::<Requests>::default();
-        let wakes = requests.clone();
+        let to_wake = requests.clone();
         watched.on_loss(move || {
             // A thread that is about to wait holds the mutex.
-            drop(wakes.lock());
-            wakes.changed.notify_all();
+            drop(to_wake.lock());
+            to_wake.changed.notify_all();
         });
         Self { watched: Some(watched), requests, term }
     }
@@ -389,7 +390,7 @@ impl<C: AnyConnection> Leadership<C> {
 
     fn end(&mut self) -> Option<WatchedGuard<NamedLockGuard<C>>> {
         let watched = self.watched.take()?;
-        warn_of_late(&watched.names()[0], watched.connection_id(), watched.lost_for());
+        warn_if_continued_after_loss(&watched.names()[0], watched.connection_id(), watched.lost_for());
         Some(watched)
     }
 
@@ -406,10 +407,10 @@ impl<C: AnyConnection> Drop for Leadership<C> {
 
 impl<C: AnyConnection> fmt::Debug for Leadership<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Leadership");
-        shown.field("watched", &self.watched);
+        let mut debug = f.debug_struct("Leadership");
+        debug.field("watched", &self.watched);
         #[cfg(feature = "fence")]
-        shown.field("term", &self.term.token);
-        shown.finish_non_exhaustive()
+        debug.field("term", &self.term.token);
+        debug.finish_non_exhaustive()
     }
 }

@@ -34,7 +34,7 @@ impl CampaignError {
     }
 
     /// The time of a timeout becomes that of the whole campaign.
-    pub(crate) fn after(mut self, campaign: Duration) -> Self {
+    pub(crate) fn with_total_wait(mut self, campaign: Duration) -> Self {
         if let Self::Lock(NamedLockError::Timeout { waited, .. }) = &mut self {
             *waited = campaign;
         }

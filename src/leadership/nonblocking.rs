@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{
     CampaignError, StepDown,
     protocol::{BoxError, Candidate, Election, STEP_TIMEOUT, Term, no_response},
-    step_down::{Requests, warn_of_late},
+    step_down::{Requests, warn_if_continued_after_loss},
 };
 #[cfg(feature = "fence")]
 use crate::fence::FencingToken;
@@ -296,7 +296,7 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         if !watched.is_lost() {
             return Ok(watched.into_guard().await.release().await.map(drop)?);
         }
-        tell_late(&watched);
+        warn_if_lost(&watched);
         Err(NamedLockError::Lost {
             name: watched.names()[0].clone(),
             connection_id: watched.connection_id(),
@@ -312,13 +312,13 @@ impl<C: AnyOwnedConnection> Leadership<C> {
 
 const UNTIL_RESIGNED: &str = "a leadership has its lock until it is resigned";
 
-fn tell_late<G>(watched: &WatchedGuard<G>) {
-    warn_of_late(&watched.names()[0], watched.connection_id(), watched.lost_for());
+fn warn_if_lost<G>(watched: &WatchedGuard<G>) {
+    warn_if_continued_after_loss(&watched.names()[0], watched.connection_id(), watched.lost_for());
 }
 
 impl<C: AnyOwnedConnection> Drop for Leadership<C> {
     fn drop(&mut self) {
-        self.watched.as_ref().inspect(|watched| tell_late(watched));
+        self.watched.as_ref().inspect(|watched| warn_if_lost(watched));
     }
 }
 

@@ -117,7 +117,7 @@ impl Election {
             };
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() || !error.is_transient() {
-                return Err(error.after(start.elapsed()));
+                return Err(error.with_total_wait(start.elapsed()));
             }
             warn!(target: TARGET, "the campaign for named lock `{}` continues after an error: {error}", self.name());
             K::Driver::pause(backoff.next().min(left)).await;
@@ -145,7 +145,7 @@ impl Election {
         let leadership = candidate.take_over(guard).await?;
         if self.waits_for_old_leader && K::ends_within(&leadership, self.idle_limit).await {
             let reason = "the lock was lost during the wait for the old leader";
-            return Err(self.broken(Error::QueryBuilderError(reason.into())));
+            return Err(self.broken_error(Error::QueryBuilderError(reason.into())));
         }
         Ok(leadership)
     }
@@ -185,10 +185,10 @@ impl Election {
             match K::keep_alive(guard, limit / 3).await {
                 Ok(watched) => break watched,
                 // The server's own `wait_timeout` is shorter than the idle limit.
-                Err(KeepAliveError::InvalidInterval { guard: refused, longest, .. }) => {
-                    (guard, limit) = (*refused, longest.expect("the interval is not zero"));
+                Err(KeepAliveError::InvalidInterval { guard: returned, longest, .. }) => {
+                    (guard, limit) = (*returned, longest.expect("the interval is not zero"));
                 }
-                Err(KeepAliveError::Database { source, .. }) => return Err(self.broken(source)),
+                Err(KeepAliveError::Database { source, .. }) => return Err(self.broken_error(source)),
             }
         };
         if !is_writable {
@@ -209,7 +209,7 @@ impl Election {
         ))
     }
 
-    fn broken(&self, source: Error) -> CampaignError {
+    fn broken_error(&self, source: Error) -> CampaignError {
         NamedLockError::Broken { name: self.name().clone(), source }.into()
     }
 }

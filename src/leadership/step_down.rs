@@ -28,7 +28,7 @@ pub(crate) struct Requests {
 }
 
 /// Logs that a leader, before it stepped down, continued after a loss.
-pub(crate) fn warn_of_late(name: &LockName, connection: ConnectionId, lost_for: Option<Duration>) {
+pub(crate) fn warn_if_continued_after_loss(name: &LockName, connection: ConnectionId, lost_for: Option<Duration>) {
     if let Some(lost_for) = lost_for {
         let connection = connection.get();
         warn!(

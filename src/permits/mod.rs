@@ -95,7 +95,7 @@ impl Permits {
     /// Returns [`NamedLockError::InvalidPermits`] if `count` is 0 or more than 64, or if the name has more than 52
     /// characters. Returns [`NamedLockError::InvalidName`] if the name is not valid.
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>, count: u32) -> Result<Self, NamedLockError> {
-        let name = short_name(name)?;
+        let name = validate_name(name)?;
         if count == 0 || count > Self::MAX_COUNT {
             return Err(InvalidPermits::Count(count).into());
         }
@@ -116,7 +116,7 @@ impl Permits {
     #[must_use]
     pub const fn from_static(name: &'static str, count: u32) -> Self {
         assert!(count > 0 && count <= Self::MAX_COUNT, "the number of permits must be from 1 to 64");
-        Self { name: short_static_name(name), count }
+        Self { name: validate_static_name(name), count }
     }
 
     /// Returns the lock of a section that acquires one permit.
@@ -124,7 +124,7 @@ impl Permits {
     /// Its [`names`](NamedLock::names) are one name, `name:permit`, by which events and queues of a pool know it. A
     /// guard's names are those that it holds, such as `name:permit#2`.
     pub fn permit(&self) -> NamedLock {
-        self.some(1)
+        self.lock_for(1)
     }
 
     /// Returns the lock of a section that acquires several permits, all or none: for work that weighs more.
@@ -146,7 +146,7 @@ impl Permits {
     /// Returns [`NamedLockError::InvalidPermits`] if `wanted` is 0 or more than the number of permits.
     pub fn permits(&self, wanted: u32) -> Result<NamedLock, NamedLockError> {
         match wanted {
-            1.. if wanted <= self.count => Ok(self.some(wanted)),
+            1.. if wanted <= self.count => Ok(self.lock_for(wanted)),
             _ => Err(InvalidPermits::Wanted { wanted, count: self.count }.into()),
         }
     }
@@ -157,7 +157,7 @@ impl Permits {
         self.count
     }
 
-    fn some(&self, wanted: u32) -> NamedLock {
+    fn lock_for(&self, wanted: u32) -> NamedLock {
         NamedLock::of_slots(Slots::new(FamilyKind::Permits, &self.name, self.count, Wanted::Some(wanted as usize)))
     }
 }
@@ -225,7 +225,7 @@ impl SharedLock {
     /// Returns [`NamedLockError::InvalidPermits`] if the name has more than 52 characters. Returns
     /// [`NamedLockError::InvalidName`] if the name is not valid.
     pub fn new(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<Self, NamedLockError> {
-        Ok(Self { name: short_name(name)? })
+        Ok(Self { name: validate_name(name)? })
     }
 
     /// Creates a lock for a `static`, with a name that is checked at compile time.
@@ -235,25 +235,25 @@ impl SharedLock {
     /// Panics if [`new`](Self::new) would return an error.
     #[must_use]
     pub const fn from_static(name: &'static str) -> Self {
-        Self { name: short_static_name(name) }
+        Self { name: validate_static_name(name) }
     }
 
     /// Returns the lock of a section that may run beside other shared ones, and beside no exclusive one.
     pub fn shared(&self) -> NamedLock {
-        self.some(Wanted::Some(1))
+        self.lock_for(Wanted::Some(1))
     }
 
     /// Returns the lock of a section that runs alone.
     pub fn exclusive(&self) -> NamedLock {
-        self.some(Wanted::All)
+        self.lock_for(Wanted::All)
     }
 
-    fn some(&self, wanted: Wanted) -> NamedLock {
+    fn lock_for(&self, wanted: Wanted) -> NamedLock {
         NamedLock::of_slots(Slots::new(FamilyKind::Shared, &self.name, Self::MAX_SHARED, wanted))
     }
 }
 
-fn short_name(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<LockName, NamedLockError> {
+fn validate_name(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Result<LockName, NamedLockError> {
     let name = name.try_into().map_err(Into::into)?;
     match count_chars(name.as_str()) {
         ..=Permits::MAX_NAME_CHARS => Ok(name),
@@ -261,7 +261,7 @@ fn short_name(name: impl TryInto<LockName, Error: Into<NamedLockError>>) -> Resu
     }
 }
 
-const fn short_static_name(name: &'static str) -> LockName {
+const fn validate_static_name(name: &'static str) -> LockName {
     assert!(count_chars(name) <= Permits::MAX_NAME_CHARS, "a name of permits must have at most 52 characters");
     LockName::from_static(name)
 }

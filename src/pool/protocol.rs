@@ -29,29 +29,29 @@ pub(crate) struct HandOffs {
 /// The hand-offs of a lock since the server granted it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HandOffCount {
-    since: Instant,
+    granted_at: Instant,
     pub(crate) hand_offs: u32,
 }
 
 impl HandOffCount {
     /// Starts with the server's grant.
     pub(crate) fn new() -> Self {
-        Self { since: Instant::now(), hand_offs: 0 }
+        Self { granted_at: Instant::now(), hand_offs: 0 }
     }
 
-    pub(crate) fn longer(self) -> Self {
+    pub(crate) fn incremented(self) -> Self {
         Self { hand_offs: self.hand_offs + 1, ..self }
     }
 }
 
 /// The parts of the time that a section has waited.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Waited {
+pub(crate) struct WaitTimes {
     pub(crate) in_queue: Duration,
     pub(crate) in_checkout: Duration,
 }
 
-impl Waited {
+impl WaitTimes {
     pub(crate) fn no_connection(
         self,
         name: &LockName,
@@ -71,8 +71,8 @@ impl Waited {
 
 /// Returns how long a checkout may take. A section that does not wait for the lock still waits for a connection, as
 /// long as its pool does.
-pub(crate) fn checkout_limit(deadline: Deadline, of_pool: Duration) -> Duration {
-    if deadline.waits() { deadline.at_most(of_pool) } else { of_pool }
+pub(crate) fn checkout_limit(deadline: Deadline, pool_timeout: Duration) -> Duration {
+    if deadline.waits() { deadline.at_most(pool_timeout) } else { pool_timeout }
 }
 
 /// The turn did not come in time. `holder` is the session that holds the lock in the current turn.
@@ -98,18 +98,18 @@ impl HandOffs {
     }
 
     /// Whether a section can take part in hand-offs.
-    pub(crate) fn are_for(&self, lock: &NamedLock, request: &Request) -> bool {
-        let is_one = lock.names().len() == 1 && request.slots.is_none();
-        is_one && !request.reentrant && request.idle_limit.is_none() && self.max > 0
+    pub(crate) fn applies_to(&self, lock: &NamedLock, request: &Request) -> bool {
+        let is_single_lock = lock.names().len() == 1 && request.slots.is_none();
+        is_single_lock && !request.reentrant && request.idle_limit.is_none() && self.max > 0
     }
 
     /// Whether the lock may be handed off once more before it is the turn of other processes.
-    pub(crate) fn may_follow(&self, count: HandOffCount) -> bool {
-        count.hand_offs < self.max && count.since.elapsed() < self.max_time
+    pub(crate) fn allows_another(&self, count: HandOffCount) -> bool {
+        count.hand_offs < self.max && count.granted_at.elapsed() < self.max_time
     }
 
-    pub(crate) fn report_waited(&self, names: &[LockName], waited: Duration, waits: Waited) {
-        let Waited { in_queue, in_checkout } = waits;
+    pub(crate) fn report_waited(&self, names: &[LockName], waited: Duration, wait_times: WaitTimes) {
+        let WaitTimes { in_queue, in_checkout } = wait_times;
         let on_server = waited.saturating_sub(in_queue + in_checkout);
         self.event_handler.handle_waited(WaitedEvent { names, in_queue, in_checkout, on_server });
     }

@@ -62,7 +62,7 @@ impl<S> Group<S> {
     }
 
     /// Called before the lock is released.
-    pub(crate) fn expect_release(&self) {
+    pub(crate) fn announce_release(&self) {
         lock(&self.0.state).is_releasing = true;
     }
 

@@ -9,52 +9,52 @@ use std::{
 use super::sync::{Arc, Condvar, Deadline, Mutex, ThreadId, current, has_passed, lock, wait};
 
 /// One line for each key. The owner of the turn may pass a hand-off to the next entry. A clone is the same queue.
-pub(crate) struct Queue<K, B, W: Waits = Threads>(Arc<Mutex<Lines<K, B, W>>>);
+pub(crate) struct Queue<K, H, W: WaiterKind = Threads>(Arc<Mutex<Lines<K, H, W>>>);
 
 /// An entry of a line, which can be called.
-pub(crate) trait Waits {
-    type Who: Copy + Eq;
-    type Notice;
+pub(crate) trait WaiterKind {
+    type Id: Copy + Eq;
+    type Notifier;
 
-    fn call(notice: &Self::Notice);
+    fn wake(notifier: &Self::Notifier);
 }
 
 /// A thread in line blocks.
 pub(crate) struct Threads;
 
-impl Waits for Threads {
-    type Who = ThreadId;
-    type Notice = Condvar;
+impl WaiterKind for Threads {
+    type Id = ThreadId;
+    type Notifier = Condvar;
 
-    fn call(notice: &Condvar) {
-        notice.notify_one();
+    fn wake(notifier: &Condvar) {
+        notifier.notify_one();
     }
 }
 
-struct Lines<K, B, W: Waits> {
+struct Lines<K, H, W: WaiterKind> {
     /// Only lines that are not empty. Each thread is in a line at most once.
-    by_key: HashMap<K, Line<B, W>>,
+    by_key: HashMap<K, Line<H, W>>,
     /// The ticket of the newest entry. Tickets order the entries, and tell a turn from a later one.
     last_ticket: u64,
 }
 
-struct Line<B, W: Waits> {
+struct Line<H, W: WaiterKind> {
     /// The thread whose turn it is. `None` if the turn may move between threads.
-    turn: Option<W::Who>,
+    owner: Option<W::Id>,
     ticket: u64,
     /// When the next entry may take the turn away, because its owner seems to hang.
     expiry: Option<Deadline>,
     /// The session that holds the lock in this turn. `None` until it has acquired the lock.
     holder: Option<u64>,
     /// Passed to the new owner of the turn, who has not picked it up yet.
-    hand_off: Option<B>,
+    hand_off: Option<H>,
     waiting: BTreeMap<u64, Waiter<W>>,
 }
 
-struct Waiter<W: Waits> {
-    who: W::Who,
+struct Waiter<W: WaiterKind> {
+    id: W::Id,
     takes_hand_off: bool,
-    called: Arc<W::Notice>,
+    notifier: Arc<W::Notifier>,
 }
 
 /// The reason why there is no turn.
@@ -68,7 +68,7 @@ pub(crate) enum NoTurn {
     Deadlock,
 }
 
-impl<K: Eq + Hash + Clone, B> Queue<K, B> {
+impl<K: Eq + Hash + Clone, H> Queue<K, H> {
     /// Waits for the turn, with which a hand-off may come. `takes_hand_off` says whether this thread can use a
     /// hand-off.
     pub(crate) fn enter(
@@ -76,19 +76,19 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
         key: &K,
         deadline: Deadline,
         takes_hand_off: bool,
-    ) -> Result<(Turn<K, B>, Option<B>), NoTurn> {
+    ) -> Result<(Turn<K, H>, Option<H>), NoTurn> {
         let me = current().id();
         let mut lines = lock(&self.0);
         lines.end_expired_turn(key);
         let ticket = lines.next_ticket();
-        if lines.begin(key, me, ticket) {
+        if lines.try_start_turn(key, me, ticket) {
             return Ok((Turn::new(self, key, ticket), None));
         }
-        lines.refuse_deadlock(key, me)?;
-        let called = Arc::new(Condvar::new());
-        lines.line(key).waiting.insert(ticket, Waiter { who: me, takes_hand_off, called: called.clone() });
+        lines.check_for_deadlock(key, me)?;
+        let notifier = Arc::new(Condvar::new());
+        lines.line(key).waiting.insert(ticket, Waiter { id: me, takes_hand_off, notifier: notifier.clone() });
         loop {
-            let (guard, timed_out) = wait(&called, lines, deadline);
+            let (guard, timed_out) = wait(&notifier, lines, deadline);
             lines = guard;
             lines.end_expired_turn(key);
             let line = lines.line(key);
@@ -104,26 +104,26 @@ impl<K: Eq + Hash + Clone, B> Queue<K, B> {
     }
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Queue<K, H, W> {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Lines { by_key: HashMap::new(), last_ticket: 0 })))
     }
 
-    /// Takes the turn if it is free. Otherwise takes a place in line, which is called by `called`.
-    pub(crate) fn line_up(
+    /// Takes the turn if it is free. Otherwise takes a place in line, which is called by `notifier`.
+    pub(crate) fn enqueue(
         &self,
         key: &K,
-        who: W::Who,
+        id: W::Id,
         takes_hand_off: bool,
-        called: Arc<W::Notice>,
-    ) -> Result<Turn<K, B, W>, Place<K, B, W>> {
+        notifier: Arc<W::Notifier>,
+    ) -> Result<Turn<K, H, W>, Entry<K, H, W>> {
         let mut lines = lock(&self.0);
         let ticket = lines.next_ticket();
-        if lines.begin(key, who, ticket) {
+        if lines.try_start_turn(key, id, ticket) {
             return Ok(Turn::new(self, key, ticket));
         }
-        lines.line(key).waiting.insert(ticket, Waiter { who, takes_hand_off, called });
-        Err(Place { queue: self.clone(), key: key.clone(), ticket, is_left: false })
+        lines.line(key).waiting.insert(ticket, Waiter { id, takes_hand_off, notifier });
+        Err(Entry { queue: self.clone(), key: key.clone(), ticket, has_left: false })
     }
 
     /// Returns the session that holds the lock in the current turn, if there is one.
@@ -142,19 +142,25 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Queue<K, B, W> {
     }
 }
 
-impl<K, B, W: Waits> Clone for Queue<K, B, W> {
+impl<K, H, W: WaiterKind> Clone for Queue<K, H, W> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
     /// If the line is empty, the turn comes at once.
-    fn begin(&mut self, key: &K, turn: W::Who, ticket: u64) -> bool {
+    fn try_start_turn(&mut self, key: &K, owner: W::Id, ticket: u64) -> bool {
         let free = !self.by_key.contains_key(key);
         if free {
-            let line =
-                Line { turn: Some(turn), ticket, expiry: None, holder: None, hand_off: None, waiting: BTreeMap::new() };
+            let line = Line {
+                owner: Some(owner),
+                ticket,
+                expiry: None,
+                holder: None,
+                hand_off: None,
+                waiting: BTreeMap::new(),
+            };
             self.by_key.insert(key.clone(), line);
         }
         free
@@ -165,49 +171,49 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
         self.last_ticket
     }
 
-    fn line_of_turn(&mut self, key: &K, ticket: u64) -> Option<&mut Line<B, W>> {
+    fn line_of_turn(&mut self, key: &K, ticket: u64) -> Option<&mut Line<H, W>> {
         self.by_key.get_mut(key).filter(|line| line.ticket == ticket)
     }
 
     fn end_expired_turn(&mut self, key: &K) {
         if self.by_key.get(key).and_then(|line| line.expiry).is_some_and(has_passed) {
-            self.call_next(key, None).iter().for_each(|next| W::call(next));
+            self.advance_turn(key, None).iter().for_each(|next| W::wake(next));
         }
     }
 
-    fn line(&mut self, key: &K) -> &mut Line<B, W> {
+    fn line(&mut self, key: &K) -> &mut Line<H, W> {
         self.by_key.get_mut(key).expect("a line stays while it has an entry")
     }
 
     /// Gives the turn to the next entry, and returns it to be notified. Removes the line if it is empty.
-    fn call_next(&mut self, key: &K, hand_off: Option<B>) -> Option<Arc<W::Notice>> {
+    fn advance_turn(&mut self, key: &K, hand_off: Option<H>) -> Option<Arc<W::Notifier>> {
         let line = self.line(key);
         let Some((ticket, next)) = line.waiting.pop_first() else {
             self.by_key.remove(key);
             return None;
         };
-        line.turn = Some(next.who);
+        line.owner = Some(next.id);
         line.ticket = ticket;
         line.expiry = None;
         line.holder = None;
         line.hand_off = hand_off;
-        Some(next.called)
+        Some(next.notifier)
     }
 
-    fn refuse_deadlock(&mut self, key: &K, me: W::Who) -> Result<(), NoTurn> {
-        let mut in_front = self.line(key).turn;
-        if in_front == Some(me) {
+    fn check_for_deadlock(&mut self, key: &K, me: W::Id) -> Result<(), NoTurn> {
+        let mut blocker = self.line(key).owner;
+        if blocker == Some(me) {
             return Err(NoTurn::OwnTurn);
         }
         // Most threads have no turn at all, so no thread waits for them.
-        if self.by_key.values().all(|line| line.turn != Some(me)) {
+        if self.by_key.values().all(|line| line.owner != Some(me)) {
             return Ok(());
         }
         // This ends, because a thread waits in one line at most, and the threads that are already in line are in no
         // deadlock.
-        while let Some(line) = in_front.and_then(|who| self.by_key.values().find(|line| line.has_waiting(who))) {
-            in_front = line.turn;
-            if in_front == Some(me) {
+        while let Some(line) = blocker.and_then(|id| self.by_key.values().find(|line| line.has_waiter(id))) {
+            blocker = line.owner;
+            if blocker == Some(me) {
                 return Err(NoTurn::Deadlock);
             }
         }
@@ -215,34 +221,34 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Lines<K, B, W> {
     }
 }
 
-impl<B, W: Waits> Line<B, W> {
+impl<H, W: WaiterKind> Line<H, W> {
     fn next_takes_hand_off(&self) -> bool {
         self.waiting.values().next().is_some_and(|next| next.takes_hand_off)
     }
 
-    fn has_waiting(&self, who: W::Who) -> bool {
-        self.waiting.values().any(|waiter| waiter.who == who)
+    fn has_waiter(&self, id: W::Id) -> bool {
+        self.waiting.values().any(|waiter| waiter.id == id)
     }
 }
 
 /// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn,
 /// with the hand-off.
-pub(crate) struct Place<K: Eq + Hash + Clone, B, W: Waits> {
-    queue: Queue<K, B, W>,
+pub(crate) struct Entry<K: Eq + Hash + Clone, H, W: WaiterKind> {
+    queue: Queue<K, H, W>,
     key: K,
     ticket: u64,
-    is_left: bool,
+    has_left: bool,
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Place<K, B, W> {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Entry<K, H, W> {
     /// Returns the turn if it has come, with the hand-off that may come with it. Otherwise leaves the line.
-    pub(crate) fn take_turn(mut self) -> Option<(Turn<K, B, W>, Option<B>)> {
+    pub(crate) fn take_turn(mut self) -> Option<(Turn<K, H, W>, Option<H>)> {
         self.take_turn_or_leave()
     }
 
     /// In one step, so that no hand-off is passed to an entry that gives up.
-    fn take_turn_or_leave(&mut self) -> Option<(Turn<K, B, W>, Option<B>)> {
-        self.is_left = true;
+    fn take_turn_or_leave(&mut self) -> Option<(Turn<K, H, W>, Option<H>)> {
+        self.has_left = true;
         let mut lines = lock(&self.queue.0);
         let line = lines.line(&self.key);
         if line.ticket != self.ticket {
@@ -253,9 +259,9 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Place<K, B, W> {
     }
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Place<K, B, W> {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Drop for Entry<K, H, W> {
     fn drop(&mut self) {
-        if self.is_left {
+        if self.has_left {
             return;
         }
         let Some((turn, Some(hand_off))) = self.take_turn_or_leave() else { return };
@@ -269,21 +275,21 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Place<K, B, W> {
 
 /// The turn. When it is dropped, also by a panic, the next entry gets it.
 #[must_use = "a turn that is dropped has ended"]
-pub(crate) struct Turn<K: Eq + Hash + Clone, B, W: Waits = Threads> {
-    queue: Queue<K, B, W>,
+pub(crate) struct Turn<K: Eq + Hash + Clone, H, W: WaiterKind = Threads> {
+    queue: Queue<K, H, W>,
     key: K,
     ticket: u64,
     ended: bool,
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
-    fn new(queue: &Queue<K, B, W>, key: &K, ticket: u64) -> Self {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Turn<K, H, W> {
+    fn new(queue: &Queue<K, H, W>, key: &K, ticket: u64) -> Self {
         Self { queue: queue.clone(), key: key.clone(), ticket, ended: false }
     }
 
     /// From now on, the turn belongs to no thread, and may move between threads. No thread is refused because of it.
     pub(crate) fn detach(&self) {
-        self.with_line(|line| line.turn = None);
+        self.with_line(|line| line.owner = None);
     }
 
     /// Sets the session that holds the lock, for the errors of those who wait. The turn no longer expires.
@@ -292,7 +298,7 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
     }
 
     /// Returns `None` if the turn has expired and was taken away.
-    fn with_line<T>(&self, access: impl FnOnce(&mut Line<B, W>) -> T) -> Option<T> {
+    fn with_line<T>(&self, access: impl FnOnce(&mut Line<H, W>) -> T) -> Option<T> {
         lock(&self.queue.0).line_of_turn(&self.key, self.ticket).map(access)
     }
 
@@ -302,21 +308,21 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Turn<K, B, W> {
     }
 
     /// Ends the turn and passes the hand-off to the next entry. If there is none that can use it, returns both.
-    pub(crate) fn pass(mut self, hand_off: B) -> Result<(), (Self, B)> {
+    pub(crate) fn pass(mut self, hand_off: H) -> Result<(), (Self, H)> {
         let mut lines = lock(&self.queue.0);
         if !lines.line_of_turn(&self.key, self.ticket).is_some_and(|line| line.next_takes_hand_off()) {
             drop(lines);
             return Err((self, hand_off));
         }
-        let called = lines.call_next(&self.key, Some(hand_off));
+        let notifier = lines.advance_turn(&self.key, Some(hand_off));
         drop(lines);
         self.ended = true;
-        called.iter().for_each(|next| W::call(next));
+        notifier.iter().for_each(|next| W::wake(next));
         Ok(())
     }
 }
 
-impl<K: Eq + Hash + Clone, B> Turn<K, B> {
+impl<K: Eq + Hash + Clone, H> Turn<K, H> {
     /// Lets the next thread take the turn away after this time. That is safe, since the server still decides who holds
     /// the lock.
     pub(crate) fn expire_at(&self, expiry: Deadline) {
@@ -324,13 +330,13 @@ impl<K: Eq + Hash + Clone, B> Turn<K, B> {
     }
 
     /// Whether this thread has no other turn.
-    pub(crate) fn is_only_one(&self) -> bool {
+    pub(crate) fn is_only_turn_of_thread(&self) -> bool {
         let me = Some(current().id());
-        lock(&self.queue.0).by_key.iter().all(|(key, line)| line.turn != me || *key == self.key)
+        lock(&self.queue.0).by_key.iter().all(|(key, line)| line.owner != me || *key == self.key)
     }
 }
 
-impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Turn<K, B, W> {
+impl<K: Eq + Hash + Clone, H, W: WaiterKind> Drop for Turn<K, H, W> {
     fn drop(&mut self) {
         if self.ended {
             return;
@@ -339,8 +345,8 @@ impl<K: Eq + Hash + Clone, B, W: Waits> Drop for Turn<K, B, W> {
         if lines.line_of_turn(&self.key, self.ticket).is_none() {
             return;
         }
-        let called = lines.call_next(&self.key, None);
+        let notifier = lines.advance_turn(&self.key, None);
         drop(lines);
-        called.iter().for_each(|next| W::call(next));
+        notifier.iter().for_each(|next| W::wake(next));
     }
 }

@@ -18,10 +18,14 @@ pub(super) fn has_passed(deadline: Deadline) -> bool {
 
 /// Waits for a notice, and for a second at most, since nothing announces that a turn has expired. Returns `true` if the
 /// deadline has passed.
-pub(super) fn wait<'m, T>(notice: &Condvar, guard: MutexGuard<'m, T>, deadline: Deadline) -> (MutexGuard<'m, T>, bool) {
+pub(super) fn wait<'m, T>(
+    condvar: &Condvar,
+    guard: MutexGuard<'m, T>,
+    deadline: Deadline,
+) -> (MutexGuard<'m, T>, bool) {
     let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
     let (guard, _) =
-        notice.wait_timeout(guard, left.min(Duration::from_secs(1))).unwrap_or_else(PoisonError::into_inner);
+        condvar.wait_timeout(guard, left.min(Duration::from_secs(1))).unwrap_or_else(PoisonError::into_inner);
     (guard, has_passed(deadline))
 }
 

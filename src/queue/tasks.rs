@@ -4,7 +4,7 @@ use std::{hash::Hash, sync::Arc};
 
 use tokio::{sync::Notify, time::timeout_at};
 
-use super::line::{Queue, Turn, Waits};
+use super::line::{Queue, Turn, WaiterKind};
 use crate::time::Deadline;
 
 /// A task in line awaits its turn, and leaves the line if its future is dropped.
@@ -13,33 +13,33 @@ use crate::time::Deadline;
 /// for another.
 pub(crate) struct Tasks;
 
-impl Waits for Tasks {
-    type Who = ();
-    type Notice = Notify;
+impl WaiterKind for Tasks {
+    type Id = ();
+    type Notifier = Notify;
 
-    fn call(notice: &Notify) {
-        notice.notify_one();
+    fn wake(notifier: &Notify) {
+        notifier.notify_one();
     }
 }
 
 /// Waits for the turn, with which a hand-off may come. Returns `None` if it did not come in time.
-pub(crate) async fn enter<K: Eq + Hash + Clone, B>(
-    queue: &Queue<K, B, Tasks>,
+pub(crate) async fn enter<K: Eq + Hash + Clone, H>(
+    queue: &Queue<K, H, Tasks>,
     key: &K,
     deadline: Deadline,
     takes_hand_off: bool,
-) -> Option<(Turn<K, B, Tasks>, Option<B>)> {
-    let called = Arc::new(Notify::new());
-    let place = match queue.line_up(key, (), takes_hand_off, called.clone()) {
+) -> Option<(Turn<K, H, Tasks>, Option<H>)> {
+    let notifier = Arc::new(Notify::new());
+    let entry = match queue.enqueue(key, (), takes_hand_off, notifier.clone()) {
         Ok(turn) => return Some((turn, None)),
-        Err(place) => place,
+        Err(entry) => entry,
     };
     match deadline.instant() {
         Some(deadline) => {
-            let _ = timeout_at(deadline.into(), called.notified()).await;
+            let _ = timeout_at(deadline.into(), notifier.notified()).await;
         }
-        None => called.notified().await,
+        None => notifier.notified().await,
     }
     // Also if time is up: a task that is called at the last moment has the turn.
-    place.take_turn()
+    entry.take_turn()
 }

@@ -94,17 +94,17 @@ where
     /// r2d2 calls this at check-in.
     fn has_broken(&self, conn: &mut Self::Connection) -> bool {
         // A panic of a hook of the application here would permanently cost the pool this slot.
-        self.manager.has_broken(conn) || !matches!(catch_unwind(AssertUnwindSafe(|| is_cleaned(conn))), Ok(true))
+        self.manager.has_broken(conn) || !matches!(catch_unwind(AssertUnwindSafe(|| try_clean(conn))), Ok(true))
     }
 }
 
-fn is_cleaned<C: AnyConnection>(conn: &mut C) -> bool {
+fn try_clean<C: AnyConnection>(conn: &mut C) -> bool {
     if !matches!(status::depth(conn), Ok(0)) {
         // Otherwise Diesel would continue with a transaction that no longer exists.
         return false;
     }
-    let keeps_open = status::is_in_test_transaction(conn);
-    match ready(clean_session::<Blocking, C>(conn, keeps_open)) {
+    let keep_transaction = status::is_in_test_transaction(conn);
+    match ready(clean_session::<Blocking, C>(conn, keep_transaction)) {
         Ok(Cleaned { locks: 0, transaction: false, .. }) => true,
         Ok(Cleaned { session, locks, transaction }) => {
             let (connection, transactions) = (session.get(), u8::from(transaction));

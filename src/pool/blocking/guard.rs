@@ -111,7 +111,7 @@ where
         E: From<diesel::result::Error>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        self.entered_mut().active.transaction(work)
+        self.pooled_mut().active.transaction(work)
     }
 
     /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
@@ -120,7 +120,7 @@ where
     ///
     /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
-        self.entered_mut().active.still_holds()
+        self.pooled_mut().active.still_holds()
     }
 
     /// Moves the connection to a new thread, which pings it: see
@@ -136,12 +136,12 @@ where
     ///
     /// Panics if the operating system can't start a thread. The lock is released.
     pub fn keep_alive(mut self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
-        let shown = (self.pooled().active.locks().clone(), self.connection_id());
+        let names_and_id = (self.pooled().active.locks().clone(), self.connection_id());
         let pooled = self.pooled.as_mut().expect(NOT_RELEASED);
         let turns = pooled.turn.take().into_iter().chain(pooled.other_turns.drain(..));
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).extend(turns);
         let turns = Arc::downgrade(&self.turns);
-        let mut watched = keep_alive::keep_alive(self, interval, shown, Self::still_holds)?;
+        let mut watched = keep_alive::keep_alive(self, interval, names_and_id, Self::still_holds)?;
         // Otherwise no thread of this process would get the lock until the network recovers.
         watched.abandon = Box::new(move || {
             if let Some(turns) = turns.upgrade() {
@@ -172,7 +172,7 @@ where
         self.pooled.as_ref().expect(NOT_RELEASED)
     }
 
-    fn entered_mut(&mut self) -> &mut PooledLock<M> {
+    fn pooled_mut(&mut self) -> &mut PooledLock<M> {
         self.pooled.as_mut().expect(NOT_RELEASED)
     }
 }
@@ -197,7 +197,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     fn deref_mut(&mut self) -> &mut PooledConnection<M> {
-        self.entered_mut().active.conn()
+        self.pooled_mut().active.conn()
     }
 }
 

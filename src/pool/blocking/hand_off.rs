@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;
-pub(super) type HeldPooledLock<M> = ActiveSection<Owned<PooledConnection<M>>>;
+pub(super) type ActivePooledSection<M> = ActiveSection<Owned<PooledConnection<M>>>;
 
 /// A section that holds its lock. If it is dropped, the lock is released before the turns end.
 pub(super) struct PooledLock<M>
@@ -37,7 +37,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    pub(super) active: HeldPooledLock<M>,
+    pub(super) active: ActivePooledSection<M>,
     /// `None` if another thread may acquire such a lock, too.
     pub(super) turn: Option<Turn<M>>,
     pub(super) other_turns: Vec<Turn<M>>,
@@ -45,7 +45,7 @@ where
     /// The hand-offs so far, if the pool confirms in groups.
     pub(super) confirmations: Option<PendingConfirmations>,
     /// Whether the lock can be handed off at all.
-    pub(super) hands_off: bool,
+    pub(super) supports_hand_off: bool,
 }
 
 impl<M> PooledLock<M>
@@ -59,7 +59,7 @@ where
     }
 
     /// Runs the caller's code. If it panics, the section ends first.
-    pub(super) fn run<T>(mut self, work: impl FnOnce(&mut HeldPooledLock<M>) -> T) -> (Self, T) {
+    pub(super) fn run<T>(mut self, work: impl FnOnce(&mut ActivePooledSection<M>) -> T) -> (Self, T) {
         match catch_unwind(AssertUnwindSafe(|| work(&mut self.active))) {
             Ok(value) => (self, value),
             Err(panic) => {
@@ -69,16 +69,16 @@ where
         }
     }
 
-    /// Ends the section. `is_trusted` says whether the lock may be handed off before it is proven to be held, if the
-    /// pool confirms in groups.
+    /// Ends the section. `may_defer_proof` says whether the lock may be handed off before it is proven to be held, if
+    /// the pool confirms in groups.
     pub(super) fn release_or_hand_off<T>(
         mut self,
         options: &NamedLockPoolBuilder<M>,
         names: &[LockName],
         value: T,
-        is_trusted: bool,
+        may_defer_proof: bool,
     ) -> Section<T> {
-        self.expect_end();
+        self.limit_release_time();
         let hand_offs = &options.hand_offs;
         let can_hand_off = self.can_hand_off(hand_offs);
         if can_hand_off {
@@ -87,11 +87,11 @@ where
         }
         let (section, handed_off) = if !can_hand_off {
             (self.release(value), None)
-        } else if let Some(member) = self.join_group(is_trusted) {
+        } else if let Some(member) = self.join_group(may_defer_proof) {
             let (mut section, handed_off) = self.hand_off(value);
             section.error = wait_for_confirmation(&member, &names[0], &options.pool);
             (section, handed_off)
-        } else if self.is_confirmed(hand_offs.group_confirmation) {
+        } else if self.confirm_held(hand_offs.group_confirmation) {
             self.hand_off(value)
         } else {
             (self.release(value), None)
@@ -101,29 +101,29 @@ where
     }
 
     /// If the release hangs on a dead connection, the next thread gets the turn.
-    fn expect_end(&self) {
+    fn limit_release_time(&self) {
         let expiry = Some(Instant::now() + RESPONSE_LIMIT);
         self.turn.iter().chain(&self.other_turns).for_each(|turn| turn.expire_at(expiry));
     }
 
     fn can_hand_off(&mut self, hand_offs: &HandOffs) -> bool {
         let can_pass = || self.turn.as_ref().is_some_and(Turn::<M>::can_pass);
-        self.hands_off && hand_offs.may_follow(self.count) && can_pass() && self.active.has_no_transaction()
+        self.supports_hand_off && hand_offs.allows_another(self.count) && can_pass() && self.active.has_no_transaction()
     }
 
     /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof
     /// by the other.
-    fn join_group(&self, is_trusted: bool) -> Option<Member<HolderSession>> {
+    fn join_group(&self, may_defer_proof: bool) -> Option<Member<HolderSession>> {
         let confirmations = self
             .confirmations
             .as_ref()
-            .filter(|confirmations| is_trusted && may_join(confirmations, self.active.held()))?;
-        self.turn.as_ref()?.is_only_one().then(|| confirmations.join())
+            .filter(|confirmations| may_defer_proof && may_join(confirmations, self.active.held()))?;
+        self.turn.as_ref()?.is_only_turn_of_thread().then(|| confirmations.join())
     }
 
     /// Whether the server says that the lock is held. The first response starts a group, and each later response proves
     /// the group so far.
-    fn is_confirmed(&mut self, is_grouped: bool) -> bool {
+    fn confirm_held(&mut self, is_grouped: bool) -> bool {
         match &self.confirmations {
             None if is_grouped => {
                 let session = self.active.session();
@@ -143,7 +143,7 @@ where
 
     fn release<T>(self, value: T) -> Section<T> {
         let Self { active, turn, other_turns, confirmations, .. } = self;
-        confirmations.iter().for_each(PendingConfirmations::expect_release);
+        confirmations.iter().for_each(PendingConfirmations::announce_release);
         let (conn, section) = active.finish(value);
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held(section.error.as_ref())));
         // Before the turn ends, because the next thread may need this connection.
@@ -154,9 +154,9 @@ where
 
     /// Ends the section after a panic of the closure. Nothing panics here again.
     pub(super) fn end_after_panic(self) {
-        self.expect_end();
+        self.limit_release_time();
         let Self { active, turn, other_turns, confirmations, .. } = self;
-        confirmations.iter().for_each(PendingConfirmations::expect_release);
+        confirmations.iter().for_each(PendingConfirmations::announce_release);
         let (conn, was_held) = active.end_after_panic();
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         drop(conn);
@@ -168,7 +168,7 @@ where
     fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
         let Self { active, turn, count, confirmations, .. } = self;
         let (Owned(conn), section, tracker) = active.keep(value);
-        let count = count.longer();
+        let count = count.incremented();
         match turn.expect(HAS_TURN).pass(LockedConnection { conn, tracker, count, confirmations }.into_hand_off()) {
             Ok(()) => (section, Some(count.hand_offs)),
             Err((turn, hand_off)) => {
@@ -199,9 +199,9 @@ where
     PooledConnection<M>: AnyConnection,
 {
     pub(super) fn into_hand_off(self) -> HandOff<M> {
-        scopeguard::guard(self, |held| {
-            let Self { mut conn, tracker, confirmations, .. } = held;
-            confirmations.iter().for_each(PendingConfirmations::expect_release);
+        scopeguard::guard(self, |locked| {
+            let Self { mut conn, tracker, confirmations, .. } = locked;
+            confirmations.iter().for_each(PendingConfirmations::announce_release);
             let was_held = release_kept(&mut conn, tracker);
             confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held));
         })

@@ -7,14 +7,14 @@ use scopeguard::ScopeGuard;
 
 use super::{
     NamedLockPool, NamedLockPoolBuilder,
-    hand_off::{HandOff, HeldPooledLock, LockedConnection, PooledLock, Turn},
+    hand_off::{ActivePooledSection, HandOff, LockedConnection, PooledLock, Turn},
 };
 use crate::{
     driver::connection::AnyConnection,
     error::NamedLockError,
     lock::{NamedLock, blocking::section, owned::Owned},
     name::LockName,
-    pool::protocol::{HandOffCount, Waited, checkout_limit, timed_out_in_queue},
+    pool::protocol::{HandOffCount, WaitTimes, checkout_limit, timed_out_in_queue},
     queue::line::{NoTurn, Queue},
     section::{acquire::Request, outcome::Section},
 };
@@ -28,7 +28,7 @@ pub(super) struct PooledSection<'a, M: ManageConnection> {
     options: &'a NamedLockPoolBuilder<M>,
     lock: &'a NamedLock,
     request: Request,
-    waits: Waited,
+    wait_times: WaitTimes,
 }
 
 impl<'a, M> PooledSection<'a, M>
@@ -38,7 +38,7 @@ where
 {
     pub(super) fn new(locks: &'a NamedLockPool<M>, lock: &'a NamedLock) -> Result<Self, NamedLockError> {
         let (queue, options) = (&locks.0.queue, &locks.0.options);
-        Ok(Self { queue, options, lock, request: lock.request()?, waits: Waited::default() })
+        Ok(Self { queue, options, lock, request: lock.request()?, wait_times: WaitTimes::default() })
     }
 
     /// Runs `work` when it is its turn and the lock is held.
@@ -49,8 +49,8 @@ where
         let (options, names) = (self.options, self.lock.names());
         let (mut pooled, result) = self.enter(true)?.run(|active| work(active.conn()));
         pooled.active.note_result(&result);
-        let is_trusted = result.is_ok();
-        Ok(pooled.release_or_hand_off(options, names, result, is_trusted))
+        let may_defer_proof = result.is_ok();
+        Ok(pooled.release_or_hand_off(options, names, result, may_defer_proof))
     }
 
     /// Runs a closure whose value does not say whether it has succeeded.
@@ -63,37 +63,37 @@ where
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
-    /// Waits until it is its turn and the lock is held. `may_be_unproven` says whether the lock may be handed to it
+    /// Waits until it is its turn and the lock is held. `accepts_unproven` says whether the lock may be handed to it
     /// before it is proven to be held, if the pool confirms in groups.
-    pub(super) fn enter(mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
+    pub(super) fn enter(mut self, accepts_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
-            self.wait_and_begin(may_be_unproven).inspect_err(|error| hand_offs.report_failure(names, error))?;
-        let (pooled, ()) = pooled.run(|active| hand_offs.report_waited(names, active.waited(), self.waits));
+            self.wait_and_begin(accepts_unproven).inspect_err(|error| hand_offs.report_failure(names, error))?;
+        let (pooled, ()) = pooled.run(|active| hand_offs.report_waited(names, active.waited(), self.wait_times));
         Ok(pooled)
     }
 
-    fn wait_and_begin(&mut self, may_be_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
+    fn wait_and_begin(&mut self, accepts_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (first, others) = self.lock.names().split_first().expect("a lock has a name");
-        let hands_off = self.options.hand_offs.are_for(self.lock, &self.request);
-        let takes_hand_off = hands_off && (may_be_unproven || !self.options.hand_offs.group_confirmation);
+        let supports_hand_off = self.options.hand_offs.applies_to(self.lock, &self.request);
+        let takes_hand_off = supports_hand_off && (accepts_unproven || !self.options.hand_offs.group_confirmation);
         let (turn, hand_off) = match self.request.is_in_line() {
             true => self.wait_for_turn(first, takes_hand_off).map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
         let turn_of = |name| self.wait_for_turn(name, false).map(|(turn, _)| turn);
         let other_turns = others.iter().map(turn_of).collect::<Result<Vec<_>, _>>()?;
-        self.waits.in_queue = self.request.deadline.elapsed();
+        self.wait_times.in_queue = self.request.deadline.elapsed();
         let (active, count, confirmations) = match hand_off.map(ScopeGuard::into_inner) {
             Some(LockedConnection { conn, tracker, count, confirmations }) => {
-                (section::resume(Owned(conn), tracker, self.waits.in_queue), count, confirmations)
+                (section::resume(Owned(conn), tracker, self.wait_times.in_queue), count, confirmations)
             }
             None => (self.begin(turn.iter().chain(&other_turns))?, HandOffCount::new(), None),
         };
         turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(active.session().get()));
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
-        Ok(PooledLock { active, turn, other_turns, count, confirmations, hands_off })
+        Ok(PooledLock { active, turn, other_turns, count, confirmations, supports_hand_off })
     }
 
     fn wait_for_turn(
@@ -124,8 +124,8 @@ where
             }
             conn => conn.map_err(Box::from),
         };
-        self.waits.in_checkout += start.elapsed();
-        conn.map_err(|source| self.waits.no_connection(&self.lock.names()[0], deadline, source))
+        self.wait_times.in_checkout += start.elapsed();
+        conn.map_err(|source| self.wait_times.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
@@ -133,24 +133,24 @@ where
     fn begin<'t>(
         &mut self,
         turns: impl Iterator<Item = &'t Turn<M>> + Clone,
-    ) -> Result<HeldPooledLock<M>, NamedLockError> {
+    ) -> Result<ActivePooledSection<M>, NamedLockError> {
         let deadline = self.request.deadline;
-        let mut others = self.options.pool.max_size();
-        let expect_within = |time: Duration| {
+        let mut retries_left = self.options.pool.max_size();
+        let expire_turns_after = |time: Duration| {
             let expiry = Instant::now().checked_add(time.saturating_add(OVERDUE_AFTER));
             turns.clone().for_each(|turn| turn.expire_at(expiry));
         };
         loop {
-            expect_within(self.checkout_limit());
+            expire_turns_after(self.checkout_limit());
             let conn = Owned(self.check_out()?);
-            expect_within(deadline.at_most(Duration::MAX));
+            expire_turns_after(deadline.at_most(Duration::MAX));
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             match section::begin(conn, self.lock.locks().clone(), request) {
                 Ok(active) => return Ok(active),
-                Err((_, NamedLockError::Broken { .. })) if others > 0 && !deadline.has_expired() => {
-                    others -= 1;
+                Err((_, NamedLockError::Broken { .. })) if retries_left > 0 && !deadline.has_expired() => {
+                    retries_left -= 1;
                 }
-                Err((mut conn, error)) => return Err(self.waits.add_to(section::with_holder(error, &mut *conn))),
+                Err((mut conn, error)) => return Err(self.wait_times.add_to(section::with_holder(error, &mut *conn))),
             }
         }
     }

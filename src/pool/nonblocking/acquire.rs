@@ -35,7 +35,7 @@ use crate::{
 
 /// How long a wait continues without a caller. One for several locks or permits never continues longer, since it could
 /// block a caller who needs only some of them.
-const SHORT_LIMIT: Duration = Duration::from_millis(500);
+const INHERITED_WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;
 
@@ -51,17 +51,18 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     request: Request,
     turns: &mut Turns<P, DB>,
 ) -> Acquired<P::Connection> {
-    let hands_off = shared.hand_offs.are_for(lock, &request);
+    let supports_hand_off = shared.hand_offs.applies_to(lock, &request);
     let armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(lock.locks().clone()))
         .counted_in(shared.closing.clone());
     // A future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
         let name = &lock.names()[0];
         if turns.0.is_some()
-            && shared.wants_wait(name)
+            && shared.should_keep_wait(name)
             && let Ok(runtime) = Handle::try_current()
         {
-            let wait = finish(shared.clone(), lock.clone(), mem::take(turns), hands_off, pending);
+            let wait =
+                finish_inherited_wait(shared.clone(), lock.clone(), mem::take(turns), supports_hand_off, pending);
             shared.inherited.spawn(&runtime, name, wait);
             // The last caller may have left in the meantime.
             shared.end_unwanted_wait(name);
@@ -75,31 +76,31 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
     /// Call it after a caller has left the queue without its turn.
     pub(super) fn end_unwanted_wait(&self, name: &LockName) {
-        if !self.wants_wait(name) {
+        if !self.should_keep_wait(name) {
             self.inherited.end(name);
         }
     }
 
     /// If closing would block a slot of the pool, the wait is also kept for a caller who has yet to come. That needs a
     /// runtime that never idles, or the session could take the lock and keep it.
-    fn wants_wait(&self, name: &LockName) -> bool {
-        let never_idles = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-        self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(never_idles)
+    fn should_keep_wait(&self, name: &LockName) -> bool {
+        let is_multi_threaded = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(is_multi_threaded)
     }
 }
 
-async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
+async fn finish_inherited_wait<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
     (turn, other_turns): Turns<P, DB>,
-    hands_off: bool,
+    supports_hand_off: bool,
     mut pending: Pin<Box<impl Future<Output = Acquired<P::Connection>>>>,
 ) {
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
     // Even a wait for one lock has a limit, because its connection may be dead.
     let deadline = Instant::now() + RESPONSE_LIMIT;
     let active = loop {
-        match timeout(SHORT_LIMIT, &mut pending).await {
+        match timeout(INHERITED_WAIT_INTERVAL, &mut pending).await {
             Ok(Ok(active)) => break active,
             Ok(Err(failure)) => return drop(failure.into_parts()),
             Err(_) if is_single && shared.queue.waiting(&lock.names()[0]) > 0 && Instant::now() < deadline => {}
@@ -107,5 +108,7 @@ async fn finish<P: ConnectionPool<DB>, DB: NamedLockBackend>(
         }
     };
     let kill_on_drop = KillOnDrop::new(&shared, active.session(), active.locks());
-    PooledLock { active, kill_on_drop, turn, other_turns, count: HandOffCount::new(), hands_off }.pass_on().await;
+    PooledLock { active, kill_on_drop, turn, other_turns, count: HandOffCount::new(), supports_hand_off }
+        .pass_on()
+        .await;
 }

@@ -41,7 +41,7 @@ pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) other_turns: Vec<Turn<P, DB>>,
     pub(super) count: HandOffCount,
     /// Whether the lock can be handed off at all.
-    pub(super) hands_off: bool,
+    pub(super) supports_hand_off: bool,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
@@ -54,17 +54,18 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
         value: T,
     ) -> Section<T> {
         let can_pass = self.turn.as_ref().is_some_and(Turn::<P, DB>::can_pass);
-        let is_kept = self.hands_off && hand_offs.may_follow(self.count) && can_pass && {
+        let can_hand_off = self.supports_hand_off && hand_offs.allows_another(self.count) && can_pass && {
             self.active.has_no_transaction() && self.active.is_confirmed().await
         };
-        let (section, handed_off) = if is_kept { self.hand_off(value).await } else { (self.end(value).await, None) };
+        let (section, handed_off) =
+            if can_hand_off { self.hand_off(value).await } else { (self.release(value).await, None) };
         hand_offs.report_end(names, &section, handed_off);
         section
     }
 
     /// Hands off or releases a lock that was just granted to a caller who has gone.
     pub(super) async fn pass_on(self) {
-        let _ = if self.hands_off { self.hand_off(()).await.0 } else { self.end(()).await };
+        let _ = if self.supports_hand_off { self.hand_off(()).await.0 } else { self.release(()).await };
     }
 
     /// Ends the section after a panic of the closure, whose raw SQL may have left a transaction in the session.
@@ -73,21 +74,21 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
             drop(kill_on_drop(&mut conn));
             P::Connection::close(conn);
         };
-        let _ = self.end_and((), close).await;
+        let _ = self.release_with((), close).await;
     }
 
-    async fn end<T>(self, value: T) -> Section<T> {
-        self.end_and(value, drop).await
+    async fn release<T>(self, value: T) -> Section<T> {
+        self.release_with(value, drop).await
     }
 
-    async fn end_and<T>(self, value: T, give_back: fn(P::Connection)) -> Section<T> {
+    async fn release_with<T>(self, value: T, dispose_of_conn: fn(P::Connection)) -> Section<T> {
         let Self { active, mut kill_on_drop, turn, other_turns, .. } = self;
         let Finished { conn: Owned(conn), section, was_killed } = active.finish(value).await;
         if !was_killed {
             kill_on_drop.disarm();
         }
         // Before the turn ends, because the next task may need this connection.
-        give_back(conn);
+        dispose_of_conn(conn);
         drop(kill_on_drop);
         drop((turn, other_turns));
         section
@@ -97,7 +98,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     async fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
         let Self { active, mut kill_on_drop, turn, count, .. } = self;
         let (section, armed) = active.keep(value);
-        let count = count.longer();
+        let count = count.incremented();
         match turn.expect(HAS_TURN).pass(HandOff { armed, count }) {
             Ok(()) => {
                 kill_on_drop.disarm();

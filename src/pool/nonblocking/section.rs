@@ -30,7 +30,7 @@ use crate::{
         owned::Owned,
     },
     name::LockName,
-    pool::protocol::{HandOffCount, HandOffs, Waited, checkout_limit, timed_out_in_queue},
+    pool::protocol::{HandOffCount, HandOffs, WaitTimes, checkout_limit, timed_out_in_queue},
     queue::tasks,
     section::{acquire::Request, outcome::Section},
     statement::backend::NamedLockBackend,
@@ -41,13 +41,13 @@ pub(super) struct PooledSection<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
     request: Request,
-    waits: Waited,
+    wait_times: WaitTimes,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
     pub(super) fn new(locks: &NamedLockPool<P, DB>, lock: NamedLock) -> Result<Self, NamedLockError> {
         let request = lock.request()?;
-        Ok(Self { shared: locks.0.clone(), lock, request, waits: Waited::default() })
+        Ok(Self { shared: locks.0.clone(), lock, request, wait_times: WaitTimes::default() })
     }
 
     /// Runs `work` when it is its turn and the lock is held.
@@ -86,24 +86,24 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
         let pooled = pooled.inspect_err(|error| hand_offs.report_failure(names, error))?;
-        hand_offs.report_waited(names, pooled.active.waited(), self.waits);
+        hand_offs.report_waited(names, pooled.active.waited(), self.wait_times);
         Ok(pooled)
     }
 
     async fn wait_and_begin(&mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
-        let hands_off = self.shared.hand_offs.are_for(&self.lock, &self.request);
+        let supports_hand_off = self.shared.hand_offs.applies_to(&self.lock, &self.request);
         let (turn, hand_off) = match self.request.is_in_line() {
-            true => self.wait_for_turn(0, hands_off).await.map(|(turn, hand_off)| (Some(turn), hand_off))?,
+            true => self.wait_for_turn(0, supports_hand_off).await.map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
         let mut other_turns = Vec::new();
         for index in 1..self.lock.names().len() {
             other_turns.push(self.wait_for_turn(index, false).await?.0);
         }
-        self.waits.in_queue = self.request.deadline.elapsed();
+        self.wait_times.in_queue = self.request.deadline.elapsed();
         let mut turns = (turn, other_turns);
         let (active, count) = match hand_off {
-            Some(HandOff { armed, count }) => (ActiveSection::resume(armed, self.waits.in_queue), count),
+            Some(HandOff { armed, count }) => (ActiveSection::resume(armed, self.wait_times.in_queue), count),
             None => (self.begin(&mut turns).await?, HandOffCount::new()),
         };
         let (turn, other_turns) = turns;
@@ -111,7 +111,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         // Permits are acquired in turn, and held beside each other.
         let turn = turn.filter(|_| self.request.is_exclusive());
         let kill_on_drop = KillOnDrop::new(&self.shared, active.session(), active.locks());
-        Ok(PooledLock { active, kill_on_drop, turn, other_turns, count, hands_off })
+        Ok(PooledLock { active, kill_on_drop, turn, other_turns, count, supports_hand_off })
     }
 
     async fn wait_for_turn(
@@ -120,10 +120,10 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         takes_hand_off: bool,
     ) -> Result<(Turn<P, DB>, Option<HandOff<P, DB>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
-        let leaving = scopeguard::guard((), |()| self.shared.end_unwanted_wait(name));
+        let on_leave = scopeguard::guard((), |()| self.shared.end_unwanted_wait(name));
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_hand_off).await;
         if turn.is_some() {
-            ScopeGuard::into_inner(leaving);
+            ScopeGuard::into_inner(on_leave);
         }
         // Without the lock, a turn that comes when the time is up is of no use.
         let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_expired());
@@ -134,16 +134,16 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let deadline = self.request.deadline;
         let start = Instant::now();
         let conn = timeout(checkout_limit(deadline, Duration::MAX), self.shared.pool.get()).await;
-        self.waits.in_checkout += start.elapsed();
+        self.wait_times.in_checkout += start.elapsed();
         let conn = conn.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        conn.map_err(|source| self.waits.no_connection(&self.lock.names()[0], deadline, source))
+        conn.map_err(|source| self.wait_times.no_connection(&self.lock.names()[0], deadline, source))
     }
 
     /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
     /// restarted.
     async fn begin(&mut self, turns: &mut Turns<P, DB>) -> Result<ActiveSection<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
-        let mut others = self.shared.pool.size();
+        let mut retries_left = self.shared.pool.size();
         loop {
             let conn = self.check_out().await?;
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
@@ -151,11 +151,11 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
                 Ok(active) => return Ok(active),
                 Err(failure) => failure,
             };
-            if failure.is_broken() && others > 0 && !deadline.has_expired() {
-                others -= 1;
+            if failure.is_broken() && retries_left > 0 && !deadline.has_expired() {
+                retries_left -= 1;
                 drop(failure.into_parts());
             } else {
-                return Err(self.waits.add_to(failure.with_holder().await.into_parts().1));
+                return Err(self.wait_times.add_to(failure.with_holder().await.into_parts().1));
             }
         }
     }

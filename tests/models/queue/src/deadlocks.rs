@@ -48,11 +48,11 @@ fn a_thread_knows_whether_it_has_another_turn() {
     let outcomes = explore(|world| {
         let elsewhere = world.spawn(|world| world.section(2, Never));
         let (outer, _) = world.queue.enter(&0, Never, false).unwrap();
-        let alone = outer.is_only_one();
+        let alone = outer.is_only_turn_of_thread();
         let (inner, _) = world.queue.enter(&1, Never, false).unwrap();
-        let both = [outer.is_only_one(), inner.is_only_one()];
+        let both = [outer.is_only_turn_of_thread(), inner.is_only_turn_of_thread()];
         drop(outer);
-        let again = inner.is_only_one();
+        let again = inner.is_only_turn_of_thread();
         drop(inner);
         elsewhere.join().unwrap();
         (alone, both, again)

@@ -110,7 +110,7 @@ fn a_lock_that_is_free_because_it_is_being_released_is_not_lost() {
             }
             asks.wait(Never)
         });
-        group.expect_release();
+        group.announce_release();
         is_free.store(true, SeqCst);
         group.end(true);
         asks.join().unwrap()

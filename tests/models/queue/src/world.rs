@@ -147,12 +147,12 @@ impl World {
     /// As a task whose future is dropped, in line or when its turn has come.
     pub(crate) fn drop_place(&self, key: usize) {
         self.drops_places.set(true);
-        drop(self.queue.line_up(&key, thread::current().id(), true, Arc::new(Condvar::new())));
+        drop(self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())));
     }
 
     /// A task whose time is up, called or not.
     pub(crate) fn time_out(&self, key: usize) -> bool {
-        let (turn, hand_off) = match self.queue.line_up(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
+        let (turn, hand_off) = match self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
             Ok(turn) => (turn, None),
             Err(place) => match place.take_turn() {
                 Some(came) => came,
