@@ -10,15 +10,16 @@ use crate::{
     name::LockName,
 };
 
-/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that
-/// lock.
+/// Issues the next fencing token for a named lock that this session holds. Call it at the beginning of the closure that
+/// runs under that lock.
 ///
-/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, or rolls back.
-/// A transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
+/// The token is already committed when this function returns. It is therefore never issued again, even if the closure
+/// fails, panics or rolls back. Any transaction that raw SQL has begun in this session is also committed. The call
+/// takes five round trips on a connection with a warm statement cache.
 ///
-/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction
-/// ends, for at most `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another
-/// connection.
+/// If a transaction on the same server has called [`check`] for this lock, `next_token` waits until that transaction
+/// ends, for at most `innodb_lock_wait_timeout`. So never request a token on one connection while your own transaction
+/// on another connection has checked the same lock and is still open.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -42,9 +43,9 @@ use crate::{
 ///
 /// * Returns [`NamedLockError::InvalidName`] or [`FenceError::InTransaction`], before any I/O.
 /// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. Behind a proxy that splits reads from
-///   writes, a token may have been spent.
-/// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that is
-///   behind the others, call it again after a pause.
+///   writes, the failed call may still have used up a token.
+/// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued. On a Galera node that lags
+///   behind the rest of its cluster, try again after a pause.
 pub fn next_token<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -52,17 +53,22 @@ pub fn next_token<C: AnyConnection>(
     ready(protocol::next_token::<Blocking, C>(conn, name.try_into().map_err(Into::into)?))
 }
 
-/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and
-/// writes to this same database on another.
+/// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
+/// and write to the same database on another connection.
 ///
-/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no
-/// newer token is issued: the next holder waits, and then sees what was written. Other checks of this lock wait, too.
-/// If the newer token comes from another node of a Galera cluster, nobody waits: this transaction fails, at the latest
-/// at its `COMMIT`. Two round trips if the check passes.
+/// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
+/// token is issued until the transaction ends. The next holder of the lock waits for its token, and then sees what you
+/// wrote. Other checks for the same lock also wait. A check that passes takes two round trips.
 ///
-/// Transactions that check several locks may deadlock. The server ends that with an error (Diesel's
-/// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid it, always check in the
-/// same order. The account needs the right to update the table, because the check is counted there.
+/// In a Galera cluster, a holder on another node does not wait for the checking transaction. If that holder gets a
+/// newer token, the checking transaction fails instead, at the latest when it commits.
+///
+/// Transactions that check several locks can deadlock, which the server resolves with an error (Diesel's
+/// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid deadlocks, always check
+/// the locks in the same order.
+///
+/// The account needs the `UPDATE` privilege on `named_lock_fences`, because each check increments a counter in that
+/// table.
 ///
 /// ```no_run
 /// # use diesel::{MysqlConnection, prelude::*};

@@ -8,11 +8,11 @@ use crate::{
 
 type Diesel = diesel::result::Error;
 
-/// The error of a token that could not be issued, or was refused.
+/// The error that is returned when a fencing token can't be issued or fails its check.
 ///
-/// A closure that calls [`next_token`](super::next_token), and a transaction around [`check`](super::check), can return
-/// it: `?` converts Diesel's errors into it. It can also be put into Diesel's error and recovered from there, as
-/// [`NamedLockError`] can.
+/// You can use `FenceError` as the error type of a closure that calls [`next_token`](super::next_token), or of a
+/// transaction that calls [`check`](super::check), because `?` converts Diesel's errors into it. Like a
+/// [`NamedLockError`], it can also be wrapped in Diesel's error and recovered from there.
 ///
 /// ```
 /// use diesel_named_lock::fence::FenceError;
@@ -28,8 +28,8 @@ pub enum FenceError {
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
-    /// There is no table for the tokens: the current database lacks it, this account may not use it, or there is no
-    /// current database.
+    /// The table `named_lock_fences` does not exist in the current database, the account may not use it, or the
+    /// connection has no current database.
     #[error(
         "no fencing token for named lock `{name}`: the current database has no table `named_lock_fences` that this account \
          may write to: {source}; run the migration \
@@ -43,7 +43,7 @@ pub enum FenceError {
         r#source: Diesel,
     },
 
-    /// The lock is held, but no token could be issued. A token may have been spent.
+    /// The lock is held, but no token could be issued. The failed call may still have used up a token.
     #[error(
         "no fencing token for named lock `{name}`: {source}; try again, unless this account lacks `SELECT`, `INSERT` or `UPDATE` on `named_lock_fences`"
     )]
@@ -51,13 +51,13 @@ pub enum FenceError {
     NoToken {
         /// The lock.
         name: LockName,
-        /// The server's error. If a transaction that checked a token took too long, that is its
-        /// `innodb_lock_wait_timeout`.
+        /// The server's error. It is a lock wait timeout if a transaction that checked a token stayed open for longer
+        /// than `innodb_lock_wait_timeout`.
         r#source: Diesel,
     },
 
-    /// A token was requested inside a transaction. If that were rolled back, the token would be issued again. No I/O
-    /// took place.
+    /// A token was requested inside a transaction. This is refused because a rollback would cause the same token to be
+    /// issued again. No I/O took place.
     #[error(
         "no fencing token for named lock `{name}` inside a transaction: get the token first, then begin the transaction"
     )]
@@ -67,8 +67,8 @@ pub enum FenceError {
         name: LockName,
     },
 
-    /// The session that asked for a token does not hold the lock, or has set its `pseudo_thread_id` since. Or a proxy
-    /// sends reads and writes to different sessions.
+    /// The session that requested a token does not hold the lock. This error also occurs if the session has changed its
+    /// `pseudo_thread_id` since it acquired the lock, or if a proxy sends reads and writes to different sessions.
     #[error(
         "no fencing token for named lock `{name}`: this session does not hold it; call `next_token` in its section, and not \
          through a proxy that splits reads from writes"
@@ -79,7 +79,8 @@ pub enum FenceError {
         name: LockName,
     },
 
-    /// A check outside a transaction: a newer token could be issued right after it. No I/O took place.
+    /// A token was checked outside a transaction. This is refused because a newer token could be issued right after the
+    /// check. No I/O took place.
     #[error(
         "check of a fencing token of named lock `{name}` refused outside a transaction, where it would prove nothing: call it \
          in the transaction that writes"
@@ -90,7 +91,8 @@ pub enum FenceError {
         name: LockName,
     },
 
-    /// Another holder has had the lock since. What was read under this token may be outdated. Write nothing.
+    /// Another holder has acquired the lock since this token was issued. Anything that you read under this token may be
+    /// outdated, so don't write.
     #[error(
         "fencing token {token} of named lock `{name}` is stale, because {current} has been issued since: this holder has lost \
          its lock and must not write; acquire the lock again and start over"
@@ -101,12 +103,12 @@ pub enum FenceError {
         name: LockName,
         /// The token that was checked.
         token: FencingToken,
-        /// The newest one.
+        /// The newest token of the lock.
         current: FencingToken,
     },
 
-    /// This database has not issued such a token. The token is of another lock or another database, or tokens were lost
-    /// here, for example because an old backup was restored. Write nothing.
+    /// This database has no record of issuing the token, so don't write. Either the token belongs to another lock or
+    /// database, or this database has lost tokens, for example because an old backup was restored.
     #[error(
         "fencing token {token} of named lock `{name}` was never issued in this database (the newest: {}): check whether it belongs to another lock or database, or whether an old backup was restored",
         .current.map_or("none".to_owned(), |current| current.to_string())
@@ -117,15 +119,17 @@ pub enum FenceError {
         name: LockName,
         /// The token that was checked.
         token: FencingToken,
-        /// The newest one, if there is any.
+        /// The newest token of the lock, if any has been issued.
         current: Option<FencingToken>,
     },
 
-    /// An error of the closure itself, of a transaction's `BEGIN` or `COMMIT`, or of a check that got no response.
+    /// A Diesel error from the closure itself, from a transaction's `BEGIN` or `COMMIT`, or from a check that got no
+    /// response.
     #[error(transparent)]
     Database(Diesel),
 
-    /// The table has the format of the first release, in which tokens can be issued but not checked. Write nothing.
+    /// The table `named_lock_fences` has the format of this crate's first release, in which tokens can be issued but
+    /// not checked. The token was not checked, so don't write.
     #[error(
         "fencing token of named lock `{name}` can't be checked: the table `named_lock_fences` has an old format: {source}; \
          run `diesel_named_lock::migration::MIGRATIONS` or the SQL of `named-lock init`, which keep all tokens"
@@ -139,7 +143,8 @@ pub enum FenceError {
     },
 }
 
-/// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.
+/// Lets you use `?` on Diesel's errors in the closure. If Diesel's error wraps an error of this crate, the original
+/// error is recovered.
 impl From<Diesel> for FenceError {
     fn from(error: Diesel) -> Self {
         recover(error, |error| match NamedLockError::from(error) {
@@ -149,8 +154,8 @@ impl From<Diesel> for FenceError {
     }
 }
 
-/// For code that returns Diesel's error. Errors that were Diesel's become what they were. Every other error is put into
-/// a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError).
+/// Lets you use fencing tokens in a function that returns Diesel's error. An error that came from Diesel is unwrapped.
+/// Every other error is wrapped in a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError).
 impl From<FenceError> for Diesel {
     fn from(error: FenceError) -> Self {
         match error {

@@ -1,8 +1,9 @@
-//! Fencing tokens: writes that come too late are refused.
+//! Fencing tokens, with which another system can refuse the writes of a holder that has lost its lock.
 //!
-//! A named lock can't stop a holder that was paused (by swapping, or while its virtual machine was moved), lost its
-//! session during the pause, and then writes to another system: a file store, a queue, another database. Nothing can
-//! warn the holder in time. But the other system can refuse the write, if it learns which holder came later:
+//! A lock holder can be paused, for example by swapping or while its virtual machine is moved, and lose its session
+//! during the pause. When it resumes, it may still write to another system, such as a file store, a queue or another
+//! database. A named lock can't prevent that write, and nothing can warn the holder in time. But the other system can
+//! refuse the write if it knows which holder came later:
 //!
 //! ```text
 //! holder A   lock ─ token 33 ─ paused ·······························─ write, 33 ─▶ refused: 34 was here
@@ -10,8 +11,8 @@
 //! holder B                           lock ─ token 34 ─ write, 34 ─▶ accepted: the newest so far
 //! ```
 //!
-//! [`next_token`] returns a token that is larger than all earlier tokens of this lock. Send it with each write. The
-//! other system remembers the newest token that it has seen:
+//! [`next_token`] returns a token that is larger than all earlier tokens of the same lock. Send the token with each
+//! write. The other system remembers the newest token that it has seen, and refuses writes with an older one:
 //!
 //! ```
 //! use diesel_named_lock::fence::FencingToken;
@@ -39,33 +40,42 @@
 //! # Ok::<_, String>(())
 //! ```
 //!
-//! In another SQL database, that is `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <= ?`, and a check of
-//! the number of rows. For writes to this same database on another connection, use [`check`]. Writes on the locked
-//! connection itself need neither: they fail once the session is gone.
+//! If the other system is an SQL database, write with `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <=
+//! ?`, and check the number of affected rows. To write to the lock's own database on another connection, use [`check`].
+//! Writes on the connection that holds the lock need no token, because they fail once its session is gone.
 //!
 //! # The table
 //!
-//! The last token of each lock is kept in the table `named_lock_fences` of the connection's current database. It is
-//! created by the migration `00000000000001-namedlock_create_named_lock_fences`: run
-//! `diesel_named_lock::migration::MIGRATIONS` (feature `migrations`), or copy the SQL from this crate's folder
-//! `migrations/`.
+//! The last token of each lock is stored in the table `named_lock_fences` in the connection's current database. The
+//! migration `00000000000001-namedlock_create_named_lock_fences` creates this table. Either run
+//! `diesel_named_lock::migration::MIGRATIONS` (feature `migrations`), or copy the SQL from this crate's `migrations/`
+//! folder.
 //!
 //! # What it does not promise
 //!
 //! * **A system that does not compare tokens is not protected.** A token does nothing by itself.
-//! * **Tokens of different databases can't be compared.** A lock belongs to the server, a table to a database. So all
-//!   programs that share the lock must have the same current database.
-//! * **Tokens are as durable as the server's commits.** They survive a crash of the server. They may not survive a
-//!   power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL manual, "InnoDB Startup Options"), a failover to
-//!   a replica that lacks the last commits, an old backup, or a table that was dropped and created again. If that has
-//!   happened, raise them before any program acquires the lock: `UPDATE named_lock_fences SET token = token + 1000000`.
-//! * **Letter case does not count.** `Report` and `report` are two locks on MariaDB, but share one row of tokens, as on
-//!   MySQL, where they are one lock. That refuses more than necessary, never less.
-//! * **Inside Diesel's test transaction**, tokens are rolled back with it.
-//! * **A transaction that raw SQL has begun** (`batch_execute("BEGIN")`, or any statement after `SET autocommit = 0`)
-//!   is committed before the token is issued, because the token must be committed before you use it. If `KILL QUERY`
-//!   interrupts that commit, it may become a rollback without an error, if it waited for a backup. So commit before the
-//!   call.
+//! * **Tokens from different databases can't be compared.** A lock belongs to the whole server, but each database has
+//!   its own table of tokens. All programs that share a lock must therefore use the same current database.
+//! * **Tokens are only as durable as the server's commits.** They survive a crash of the server. They may be lost in a
+//!   failover to a replica that lacks the last commits, when an old backup is restored, or when the table is dropped
+//!   and created again. They may also be lost in a power failure if `innodb_flush_log_at_trx_commit` is not 1 (MySQL
+//!   manual, "InnoDB Startup Options"). After such an event, raise the tokens before any program acquires the lock:
+//!   `UPDATE named_lock_fences SET token = token + 1000000`.
+//! * **Tokens ignore the letter case of the lock's name.** `Report` and `report` share one sequence of tokens, because
+//!   they are the same lock on MySQL. On MariaDB they are two locks, so a write may be refused unnecessarily, but a
+//!   stale write is never accepted because of this.
+//! * **Tokens that are issued inside Diesel's test transaction** are rolled back with that transaction.
+//! * **Issuing a token commits any transaction that raw SQL has begun**, such as `batch_execute("BEGIN")` or any
+//!   statement after `SET autocommit = 0`. This is because the token must be committed before you use it. If the commit
+//!   of your transaction waits for a backup and `KILL QUERY` interrupts it, the server may roll back without reporting
+//!   an error. So commit your own changes before you call `next_token`.
+
+// `blocking` and `nonblocking` contain the public functions, which are thin wrappers around `protocol`. `protocol`
+// checks the transaction state, calls `sql`, and converts the result into a token or a `FenceError`. `sql` contains the
+// statements and their retries.
+//
+// Issuing a token increments the lock's row in `named_lock_fences`. Checking a token updates the same row inside the
+// writer's transaction. The resulting row lock blocks the next token until that transaction ends.
 
 #[cfg(feature = "blocking")]
 mod blocking;
@@ -85,9 +95,9 @@ pub use self::error::FenceError;
 #[allow(deprecated)]
 pub use crate::deprecated::FenceExt;
 
-/// A number that orders the holders of one lock: a later holder has a larger token, never the same one.
+/// A number that orders the holders of one lock. A later holder always has a strictly larger token.
 ///
-/// Returned by [`next_token`], or converted from a number that another system stored.
+/// You get a token from [`next_token`], or by converting a number that another system has stored.
 ///
 /// ```
 /// use diesel_named_lock::fence::FencingToken;
@@ -100,7 +110,7 @@ pub use crate::deprecated::FenceExt;
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    /// Returns the number, to be sent to the other system. The first is 1.
+    /// Returns the token as a number, which you can send to the other system. The first token of a lock is 1.
     ///
     /// ```
     /// # use diesel_named_lock::fence::FencingToken;

@@ -8,18 +8,19 @@ use crate::{
     name::LockName,
 };
 
-/// Returns the next token of a named lock that this session holds. Call it first in the closure of a section on that
-/// lock.
+/// Issues the next fencing token for a named lock that this session holds. Call it at the beginning of the closure that
+/// runs under that lock.
 ///
-/// The token is committed when this function returns. So it is spent, even if the closure fails, panics, rolls back, or
-/// is dropped. A transaction that raw SQL has begun in this session is committed, too. Five round trips when warm.
+/// The token is already committed when this function returns. It is therefore never issued again, even if the closure
+/// fails, panics, rolls back or is dropped. Any transaction that raw SQL has begun in this session is also committed.
+/// The call takes five round trips on a connection with a warm statement cache.
 ///
-/// A transaction on the same server that has called [`check`] for this lock delays the token until that transaction
-/// ends, for at most `innodb_lock_wait_timeout`. So never wait for a token inside such a transaction on another
-/// connection.
+/// If a transaction on the same server has called [`check`] for this lock, `next_token` waits until that transaction
+/// ends, for at most `innodb_lock_wait_timeout`. So never request a token on one connection while your own transaction
+/// on another connection has checked the same lock and is still open.
 ///
-/// If the future is dropped, a token may have been spent. It is never issued again. The connection is marked broken,
-/// and a section around this call returns [`Lost`](NamedLockError::Lost).
+/// If the future is dropped before it completes, the call may have used up a token, which is never issued again. The
+/// connection is marked as broken, and a section around this call returns [`Lost`](NamedLockError::Lost).
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -42,7 +43,8 @@ use crate::{
 /// # Errors
 ///
 /// * Returns [`NamedLockError::InvalidName`] or [`FenceError::InTransaction`], before any I/O.
-/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. A token may have been spent.
+/// * Returns [`FenceError::NotHeld`] if this session does not hold the lock. The failed call may still have used up a
+///   token.
 /// * Returns [`FenceError::NoTable`] or [`FenceError::NoToken`] if no token can be issued.
 pub fn next_token<C: AnyConnection>(
     conn: &mut C,
@@ -56,13 +58,14 @@ pub fn next_token<C: AnyConnection>(
     }
 }
 
-/// Checks that `token` is still the newest token of this lock. For a closure that holds the lock on one connection and
-/// writes to this same database on another.
+/// Checks that `token` is still the newest token of this lock. Use this function if you hold the lock on one connection
+/// and write to the same database on another connection.
 ///
-/// Call it inside the writer's transaction, before it reads or writes anything else. Until that transaction ends, no
-/// newer token is issued. [`fence::check`](crate::fence::check) says more. Three round trips if the check passes.
+/// Call `check` inside the transaction that writes, before that transaction reads or writes anything else. No newer
+/// token is issued until the transaction ends. See the blocking [`fence::check`](crate::fence::check) for details. A
+/// check that passes takes three round trips.
 ///
-/// If the future is dropped, the connection is marked broken.
+/// If the future is dropped before it completes, the connection is marked as broken.
 ///
 /// ```no_run
 /// use diesel::sql_query;
@@ -84,8 +87,8 @@ pub fn next_token<C: AnyConnection>(
 ///
 /// * Returns [`FenceError::NoTransaction`] or [`NamedLockError::InvalidName`], before any I/O.
 /// * Returns [`FenceError::Stale`] or [`FenceError::Unknown`] if the token is not the newest one.
-/// * Returns [`FenceError::NoTable`] if there is no table for the tokens, and [`FenceError::Database`] for any other
-///   error of the server.
+/// * Returns [`FenceError::NoTable`] or [`FenceError::OutdatedTable`] if a migration is missing, and
+///   [`FenceError::Database`] for any other error of the server.
 pub fn check<C: AnyConnection>(
     conn: &mut C,
     name: impl TryInto<LockName, Error: Into<NamedLockError>>,

@@ -1,4 +1,4 @@
-//! The protocol of a token, written once over any driver.
+//! The logic for issuing and checking tokens that the blocking and async functions share.
 
 use diesel::result::Error as Diesel;
 
@@ -39,12 +39,14 @@ pub(crate) async fn check<D: Driver<C>, C>(
     }
 }
 
-/// Returns one key for all names that are one lock on MySQL.
+/// Returns the key of the lock's row in `named_lock_fences`. The name is case-folded, so that all names that MySQL
+/// treats as the same lock share one row.
 fn key(name: &LockName) -> Vec<u8> {
     name::folded(name.as_str()).into_bytes()
 }
 
-/// `other` makes the error for a failure that no migration would fix.
+/// Converts a failed statement into a [`FenceError`]. A missing table or column has its own variant, because a
+/// migration would fix it. `other` creates the error for any other failure.
 fn to_fence_error(failed: Failed, name: &LockName, other: impl FnOnce(LockName, Diesel) -> FenceError) -> FenceError {
     let name = name.clone();
     match failed.number {

@@ -1,4 +1,5 @@
-//! The last fencing token of each lock: the table `named_lock_fences`, as this crate's migration makes it.
+//! The SQL statements for the table `named_lock_fences`, which stores the last fencing token of each lock. This crate's
+//! migrations create the table.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
@@ -18,25 +19,29 @@ use crate::{
     },
 };
 
-/// `LAST_INSERT_ID(value)` is `value` itself, which `LAST_INSERT_ID()` then tells (MySQL manual, "Information
+/// Increments the lock's token, or inserts the first one. The new token passes through `LAST_INSERT_ID(value)`, which
+/// stores it in the session, so that [`ReadToken`] can read it with `LAST_INSERT_ID()` (MySQL manual, "Information
 /// Functions").
 struct IssueToken<'a> {
     key: &'a [u8],
 }
 
-/// Returns the token, or with `RESET` sets it to 0. A proxy that routes by the text sends both forms to the same
-/// server.
+/// Reads the token that [`IssueToken`] stored in the session, the autocommit setting, and whether the session holds the
+/// lock. With `RESET`, the statement sets the stored token to 0 instead of reading it. Both forms have almost the same
+/// text, so a proxy that routes statements by their text sends both to the same server.
 pub(crate) struct ReadToken<'a, const RESET: bool> {
     lock: &'a LockName,
 }
 
-/// If the token is the newest, locks the row and changes it, because only changes are in conflict between the nodes of
-/// a cluster (Galera documentation, "Certification-Based Replication").
+/// Increments the row's `checks` counter if `token` is the newest token, which also locks the row. A locking read would
+/// not be enough in a cluster, where only writes conflict between nodes (Galera documentation, "Certification-Based
+/// Replication").
 struct CountCheck<'a> {
     token: u64,
     key: &'a [u8],
 }
 
+/// Reads the newest token of a lock, and locks its row.
 pub(crate) struct NewestToken<'a> {
     key: &'a [u8],
 }
@@ -73,8 +78,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for NewestToken<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_table(&mut out, "(SELECT token FROM named_lock_fences WHERE name = ");
         push_bytes(&mut out, self.key)?;
-        // A plain read would begin the transaction's snapshot. Then MariaDB refuses to change rows that are newer
-        // (1020).
+        // Use a locking read, because a plain read would establish the transaction's snapshot. MariaDB would then
+        // refuse to change any row that is newer than the snapshot (error 1020).
         out.push_sql(" LIMIT 1 FOR UPDATE)");
         Ok(())
     }
@@ -116,13 +121,14 @@ impl Statement for NewestToken<'_> {
     }
 }
 
-/// The next token of this lock, committed. A transaction that raw SQL has begun is committed first, so that a failure
-/// here undoes nothing of the application's. MySQL has no variable that tells whether there is one.
+/// Issues and commits the next token of `lock`. Returns `None` unless the session that holds the lock is also the
+/// session that issued the token.
 ///
-/// Returns `None` unless one session holds the lock and has issued the token.
+/// Any transaction that raw SQL has begun is committed first, so that a failure here can't roll back the application's
+/// changes. That `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
 ///
-/// All statements are sent again if one fails: a token that is spent twice does no harm, and after an error, what
-/// `LAST_INSERT_ID()` says is undefined (MySQL manual, "Information Functions").
+/// If one statement fails, a retry repeats all of them, because the value of `LAST_INSERT_ID()` is undefined after an
+/// error (MySQL manual, "Information Functions"). The retry may skip a token, which does no harm.
 pub(crate) async fn next_token<D: Driver<C>, C>(
     conn: &mut C,
     lock: &LockName,
@@ -133,7 +139,8 @@ pub(crate) async fn next_token<D: Driver<C>, C>(
 }
 
 async fn issue_token_once<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &[u8]) -> QueryResult<Option<u64>> {
-    // After the reset, a token in the session that holds the lock can only come from this `INSERT`.
+    // Reset `LAST_INSERT_ID()` to 0 first. If the session that holds the lock has a nonzero value afterwards, that
+    // value can only be the token from our `INSERT`.
     let (_, _, true) = D::query(conn, &ReadToken::<true> { lock }).await? else { return Ok(None) };
     D::change(conn, IssueToken { key }).await?;
     let (token, autocommit, is_held) = D::query(conn, &ReadToken::<false> { lock }).await?;
@@ -143,17 +150,19 @@ async fn issue_token_once<D: Driver<C>, C>(conn: &mut C, lock: &LockName, key: &
     Ok((is_held && token > 0).then_some(token))
 }
 
-/// Returns the newest token of this lock. If that is `token`, it stays the newest until the transaction around this
-/// ends.
+/// Returns the newest token of the lock. If the result equals `token`, the row is locked, so no newer token can be
+/// issued until the caller's transaction ends.
 pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> Result<Option<u64>, Failed> {
     retry!(D, conn, RetryOn::QueryKilled, locked_token_once::<D, C>(conn, key, token).await)
 }
 
-/// If `KILL QUERY` interrupts one of these, a server may report without an error that there is no row. So both are
-/// repeated before that is believed.
+/// Makes one attempt at [`locked_token`]. If `KILL QUERY` interrupts [`CountCheck`] or [`NewestToken`], a server may
+/// report that there is no row instead of returning an error. Both statements are therefore repeated several times
+/// before we conclude that the lock has no token.
 async fn locked_token_once<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
     if D::IS_ASYNC {
-        // The `UPDATE` has no nonce, so it could read the result of a statement that the application has cancelled.
+        // If the application has cancelled a statement, its response is still in the socket, and the `UPDATE` could
+        // mistake that response for its own. Send a ping first, because a ping carries a nonce that detects this.
         D::query(conn, &Ping).await?;
     }
     for pause in pauses() {

@@ -35,27 +35,33 @@ use crate::{
 };
 
 impl SingletonJob {
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told
-    /// to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for the lock, unless you set
+    /// [`wait_for_lock`](Self::wait_for_lock).
     ///
-    /// The start is committed to the ledger before `work` runs, and the end before the lock is released. The error of
-    /// `work` is recorded as text (`{:#}`, which includes the causes with `anyhow`), hence `E: Display`, and is
-    /// returned unchanged. A panic is recorded, and then resumed. A transaction that the closure leaves open is rolled
-    /// back before the end is recorded. For raw SQL, see [transactions by raw
+    /// The start of the run is committed to the ledger before `work` is called, and its end is committed before the
+    /// lock is released.
+    ///
+    /// If `work` returns an error, its text is recorded in the ledger and the error is returned unchanged. This is why
+    /// `E` must implement `Display`. The text is formatted with `{:#}`, which includes the causes of an `anyhow` error.
+    /// If `work` panics, the panic is recorded and then resumed.
+    ///
+    /// If `work` leaves a transaction open, the transaction is rolled back before the end of the run is recorded.
+    /// Different rules apply to [transactions begun by raw
     /// SQL](Self#transactions-by-raw-sql-and-sessions-without-autocommit).
     ///
-    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock) says how to help the compiler with the types of `work`
-    /// and of its error.
+    /// If the compiler can't infer the types of `work` or of its error, see the advice at
+    /// [`with_named_lock`](crate::NamedLockExt::with_named_lock).
     ///
-    /// A job with a ledger first checks without the lock whether it is due. It does not acquire the lock if that check
-    /// is certain to say "no": the last run has ended, and the ledger is read as it is committed now. So frequent calls
-    /// are cheap.
+    /// Frequent calls are cheap, because a job with a ledger first checks whether it is due without acquiring the lock.
+    /// The call ends there if the job is certainly not due. That requires that the last run has ended, and that the
+    /// session reads the ledger's latest committed state.
     ///
-    /// With a ledger, costs thirteen round trips on a warm connection, or three if the job is not due. Without a
-    /// ledger, two. A lock per key adds five to a run, and a lock per database two.
+    /// On a connection with a warm statement cache, a run with a ledger takes thirteen round trips, or
+    /// three if the job is not due. A run without a ledger takes two. `lock_per_key` adds five round trips to a run,
+    /// and `per_database` adds two.
     ///
-    /// A statement of the ledger that `KILL QUERY` interrupts is retried, up to 20 times. No statement does harm if it
-    /// is executed twice.
+    /// If `KILL QUERY` interrupts a statement on the ledger, the statement is retried, for up to 20 attempts in all.
+    /// Each of these statements is safe to execute twice.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -77,9 +83,9 @@ impl SingletonJob {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`.
-    /// Otherwise returns a [`JobError`], converted by `E::from`. Its documentation says for which variants the closure
-    /// has run.
+    /// Returns the error of `work`, if it fails. If this crate also encounters an error in that call, the crate's error
+    /// is only logged at `warn` level. Any other failure is returned as a [`JobError`], converted with `E::from`. The
+    /// documentation of `JobError` lists the variants for which the closure has run.
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection,
@@ -89,7 +95,8 @@ impl SingletonJob {
         self.run_with(conn, |conn, _| work(conn))
     }
 
-    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt.
+    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] with the period or key and the attempt
+    /// number.
     ///
     /// [The guide](crate::docs::jobs#keys) has an example.
     ///
@@ -105,10 +112,10 @@ impl SingletonJob {
         self.run_on(conn, work)
     }
 
-    /// Runs the job like [`run`](Self::run), on a connection inside a value of your own, such as a `MultiConnection`.
-    /// `work` gets that value.
+    /// Runs the job like [`run`](Self::run), on a connection that is wrapped in one of your own types, such as a
+    /// `MultiConnection`. `work` receives the wrapper `outer` instead of the connection.
     ///
-    /// [`NamedLock::run_within`](crate::NamedLock::run_within) says what `to_connection` must do.
+    /// See [`NamedLock::run_within`](crate::NamedLock::run_within) for the requirements on `to_connection`.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -140,23 +147,24 @@ impl SingletonJob {
         self.run_on(Within { outer, to_connection }, |outer, _| work(outer))
     }
 
-    /// Runs the job like [`run_with`](Self::run_with), while a thread keeps the session alive, so that `work` may take
-    /// any time.
+    /// Runs the job like [`run_with`](Self::run_with), while a background thread keeps the session alive. `work` can
+    /// therefore take any amount of time.
     ///
-    /// The thread pings `conn` at least once a second, so `work` needs another connection for its queries. Its
-    /// [`Watch`] reports a loss once a ping has failed, or none got a response within the [idle
-    /// limit](Self::idle_limit). Another host may then be running the job. Nothing stops `work`, so check the watch
-    /// between steps. [The guide](crate::docs::jobs) opens with an example.
+    /// A background thread pings `conn` at least once a second, so `work` needs a separate connection for its queries.
+    /// `work` receives a [`Watch`], which reports the lock as lost once a ping has failed, or once no ping has had a
+    /// response within the [idle limit](Self::idle_limit). Another host may then be running the job. `work` is not
+    /// interrupted, so check the watch between steps. [The guide](crate::docs::jobs) begins with an example.
     ///
-    /// **Let `work` open a new connection.** On a pooled one, a query that failed in one run
-    /// [may hang in the next](crate::docs::transactions#after-a-failed-statement), while the pings keep the lock.
+    /// **Let `work` open a new connection instead of using a pool.** On a pooled connection, a query that failed in one
+    /// run [may hang in the next run](crate::docs::transactions#after-a-failed-statement), and the pings would keep the
+    /// lock held meanwhile.
     ///
-    /// In a network partition, the call returns only when the last ping does.
+    /// A ping can block during a network partition, and this method does not return until its last ping has returned.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run). After a loss, that is [`Lost`](crate::NamedLockError::Lost) even if
-    /// `work` returns `Ok`.
+    /// Returns the errors of [`run`](Self::run). If the lock was lost, the call returns
+    /// [`Lost`](crate::NamedLockError::Lost) even if `work` returns `Ok`.
     pub fn run_kept_alive<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<JobOutcome<T>, E>
     where
         C: AnyConnection + Send,
@@ -169,16 +177,26 @@ impl SingletonJob {
         })
     }
 
-    /// Returns the job's last run, from the ledger. `None` if it never ran.
+    /// Reads the job's last run from the ledger. Returns `None` if the job has never run.
     ///
-    /// If the job has a [key](Self::once_for), that is the last run for this key. Otherwise it is the last run for a
-    /// period, if this job has periods or its name has run with them, and else the last run for any key.
+    /// The job's options determine which run is returned:
     ///
-    /// Acquires no lock, waits for none, and changes nothing, so it suits a health page. Costs two round trips on a
-    /// warm connection, three for a run that has not ended, and six for an abandoned run. Inside a transaction, it
-    /// shows what that transaction sees, which may be outdated: a run that has ended may look abandoned. In a session
-    /// without autocommit, any read begins a transaction, so commit first. Query the server that the job runs on. A
-    /// replica has the rows but not the lock, so a run that has not ended looks abandoned there.
+    /// * With a [key](Self::once_for), it is the last run for that key.
+    /// * With [`once_per`](Self::once_per), it is the last run for a period.
+    /// * With [`at_most_every`](Self::at_most_every) and no key, it is the run from which the interval counts, which is
+    ///   normally the job's last run with or without a key.
+    /// * With none of these options, it is the last run for a period if the job's name has ever run with periods, and
+    ///   otherwise the last run for any key.
+    ///
+    /// This method does not acquire or wait for a lock, and changes nothing, so it is suitable for a health check. On a
+    /// connection with a warm statement cache, it takes two round trips, or three if the run has not
+    /// ended, or six if the run is abandoned.
+    ///
+    /// Call `status` outside a transaction. A transaction may see an outdated ledger, in which a run that has ended
+    /// looks abandoned. In a session without autocommit, any read begins a transaction, so commit first.
+    ///
+    /// Call `status` on the server on which the job runs. A replica has the ledger's rows but not the lock, so a run in
+    /// progress looks abandoned there.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -201,10 +219,10 @@ impl SingletonJob {
         ready(self.last_run::<Blocking, C>(conn))
     }
 
-    /// Returns the job's keys that are [given up](JobStatus::given_up), in the order of their bytes.
+    /// Returns the job's keys that are [given up](JobStatus::given_up), sorted by their bytes.
     ///
-    /// The server reads all keys of the job for this. Otherwise it behaves like [`status`](Self::status).
-    /// [The guide](crate::docs::jobs#monitoring) has an example.
+    /// The server has to read all keys of the job to find them. In other respects, this method behaves like
+    /// [`status`](Self::status). [The guide](crate::docs::jobs#monitoring) has an example.
     ///
     /// # Errors
     ///
@@ -213,21 +231,26 @@ impl SingletonJob {
         ready(self.find_given_up_keys::<Blocking, C>(conn))
     }
 
-    /// Returns the name of the lock that a run on this connection holds, which a fencing token needs. Without
-    /// [`per_database`](Self::per_database), that is [`lock_name`](Self::lock_name), and no I/O takes place.
+    /// Returns the name of the lock that a run on this connection holds. You need this name to get a fencing token.
+    /// Without [`per_database`](Self::per_database), the result is the same as [`lock_name`](Self::lock_name), and no
+    /// I/O takes place.
     ///
     /// # Errors
     ///
-    /// Returns [`JobError::NoLedger`] if the connection has no database, or [`Broken`](crate::NamedLockError::Broken).
+    /// Returns [`JobError::NoLedger`] if the connection has no current database, or
+    /// [`Broken`](crate::NamedLockError::Broken) if the query fails.
     pub fn lock_name_on<C: AnyConnection>(&self, conn: &mut C) -> Result<LockName, JobError> {
         ready(self.resolve_database::<Blocking, C>(conn)).map(|job| job.lock_name())
     }
 
-    /// Makes the job, or its key, due for one more successful run, with a fresh count of attempts. It is no longer
-    /// given up. The rest of its status stays as it is.
+    /// Makes the job, or its key, due for one more successful run. The count of attempts starts again, so the job or
+    /// key is no longer given up. The rest of its status does not change.
     ///
-    /// Takes no lock. A run in progress continues, and the job is due when it has ended. Processes of 0.1 ignore the
-    /// change. Needs the `UPDATE` privilege. Like a run, this commits what raw SQL has left uncommitted.
+    /// This method does not acquire the lock. A run in progress continues, and the job is due when that run has ended.
+    /// Processes that use version 0.1 of this crate ignore the change.
+    ///
+    /// The account needs the `UPDATE` privilege on the ledger. Like a run, this method commits any changes that raw SQL
+    /// has left uncommitted.
     ///
     /// # Errors
     ///
@@ -237,17 +260,19 @@ impl SingletonJob {
         ready(self.waive_last_run::<Blocking, C>(conn))
     }
 
-    /// Removes all keys of the job whose last run ended more than `age` ago, and returns their number. **A removed key
-    /// is due again.**
+    /// Removes all keys of the job whose last run ended more than `age` ago, and returns the number of removed keys.
+    /// **A removed key is due again.**
     ///
-    /// An abandoned run counts from its start, and a running key stays. Keys are removed and committed 500 at a time,
-    /// so that other runs are not held up. Needs the `DELETE` privilege. Like a run, this commits what raw SQL has left
-    /// uncommitted.
+    /// The age of an abandoned run counts from its start. A key that is running is not removed. Keys are deleted and
+    /// committed in batches of 500, so that other runs are not held up.
+    ///
+    /// The account needs the `DELETE` privilege on the ledger. Like a run, this method commits any changes that raw SQL
+    /// has left uncommitted.
     ///
     /// # Errors
     ///
     /// Returns the errors of [`status`](Self::status), or [`OpenTransaction`](crate::NamedLockError::OpenTransaction)
-    /// inside a transaction. Some keys may have been removed by then.
+    /// inside a transaction. Some keys may already have been removed when an error occurs.
     pub fn remove_keys_older_than<C: AnyConnection>(&self, conn: &mut C, age: Duration) -> Result<u64, JobError> {
         ready(self.remove_keys::<Blocking, C>(conn, age))
     }
@@ -265,7 +290,8 @@ impl SingletonJob {
             Ok(active) => active,
             Err(skip) => return skip.outcome(),
         };
-        // Roll back raw transactions on release, in case recording the outcome fails and leaves one open.
+        // Have the release roll back any transaction that Diesel doesn't know about. Such a transaction can be left
+        // open if recording the outcome fails.
         active.tracker().roll_back_raw(job.has_ledger());
         let ran = job.run_locked(&mut active, autocommits, work);
         active.tracker().roll_back_raw(job.has_ledger() && ran.is_err());
@@ -273,6 +299,7 @@ impl SingletonJob {
         job.final_outcome(active.finish(ran).1)
     }
 
+    /// Performs the part of a run during which the lock is held: records the start, calls `work`, and records the end.
     fn run_locked<P: BlockingAccess, T, E: From<JobError> + Display>(
         &self,
         active: &mut ActiveSection<P>,
@@ -308,17 +335,22 @@ fn acquire<P: BlockingAccess>(
     })
 }
 
+/// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the
+/// job's lock while it records the start.
 fn start<C: AnyConnection>(job: &SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
     let start = |conn: &mut C| ready(job.start::<Blocking, C>(conn, autocommits));
     if job.has_key_lock { job.start_result(acquire(job, conn, job.start_lock()?)?.run(start)) } else { start(conn) }
 }
 
-/// Returns the last run of every job, and of every key, in the ledger of the connection's database. They are ordered by
-/// job, and that of the job comes before those of its keys. For one job, use [`SingletonJob::status`].
+/// Returns the last run of every job and every key in the ledger of the connection's database. The entries are sorted
+/// by job, and a job's own entry comes before the entries of its keys. To read a single job, use
+/// [`SingletonJob::status`].
 ///
-/// Two round trips, and up to six for each run that has not ended. This is no snapshot: a run may end while the next
-/// one is looked up. Inside a transaction, which any read begins in a session without autocommit, a run that has ended
-/// may look abandoned: commit first.
+/// This function takes two round trips, plus up to six for each run that has not ended. The result is not a consistent
+/// snapshot, because one run may end while another is being looked up.
+///
+/// Call this function outside a transaction. Inside a transaction, a run that has ended may look abandoned. In a
+/// session without autocommit, any read begins a transaction, so commit first.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
@@ -341,7 +373,7 @@ pub fn read_ledger<C: AnyConnection>(conn: &mut C) -> Result<Vec<LedgerEntry>, L
     ready(status::read_all::<Blocking, C>(conn))
 }
 
-/// Returns the time by the server's clock, to compare with the times of a [`JobStatus`].
+/// Returns the current time of the server's clock, which you can compare with the times in a [`JobStatus`].
 ///
 /// # Errors
 ///

@@ -1,11 +1,12 @@
-//! Refuses invalid options before any I/O.
+//! Validates a job's options before any I/O.
 
 use std::time::Duration;
 
 use super::{due::Policy, error::JobError, period::PERIOD_KEY, singleton::SingletonJob};
 
 impl SingletonJob {
-    /// Checks the options without any I/O, as each run does first. Call it to find a mistake when the program starts.
+    /// Validates the job's options without any I/O. Each run does this first, but you can call it when your program
+    /// starts in order to find a mistake early.
     ///
     /// # Errors
     ///
@@ -30,7 +31,8 @@ impl SingletonJob {
             .map_or(Ok(()), |(_, reason)| self.invalid_options(reason.into()))
     }
 
-    /// Checks each option by itself. That is enough outside a run, where a job with `lock_per_key` may lack its key.
+    /// Validates the value of each option, but not how the options are combined. Operations other than a run need only
+    /// this check. For example, they accept a job that has `lock_per_key` but no key.
     pub(super) fn check_values(&self) -> Result<(), JobError> {
         let Policy { interval, period, offset, backoff, max_attempts, abandoned_after, .. } = self.policy;
         let job = || self.name().clone();

@@ -1,15 +1,15 @@
-//! Decides whether a job is due. No I/O.
+//! Decides whether a job is due, based on its options and past runs. This module does no I/O.
 
 use std::time::{Duration, SystemTime};
 
 use super::period::Periods;
 
-/// The options of a job for the time between two runs.
+/// The options of a job that determine when it may run again.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Policy {
-    /// From start to start.
+    /// The minimum time from the start of one run to the start of the next (`at_most_every`).
     pub(super) interval: Option<Duration>,
-    /// From the start of a run that never ended.
+    /// The minimum time from the start of an abandoned run to its retry (`retry_abandoned_after`).
     pub(super) abandoned_after: Duration,
     pub(super) no_retry_after_failure: bool,
     pub(super) period: Option<Duration>,
@@ -27,39 +27,41 @@ pub(super) enum RunEnd {
     Abandoned,
 }
 
-/// A past run, as seen while this session holds the lock.
+/// A run that has ended or was abandoned.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PastRun {
-    /// By the server's clock at that time.
+    /// When the run started, according to the server's clock at that time.
     pub(super) started: SystemTime,
-    /// Equal to `started`, unless the clock was set back since. Then it is when a later attempt first saw that.
+    /// Normally equal to `started`. If the server's clock has been set back to before `started`, this is the time at
+    /// which a later call first noticed that.
     pub(super) counts_from: SystemTime,
-    /// Zero if it never ended.
+    /// The duration of the run, or zero if it was abandoned.
     pub(super) took: Duration,
     pub(super) end: RunEnd,
     pub(super) attempt: u64,
-    /// The periods that it ran under, if they are recorded.
+    /// The length and offset of the job's periods at the time of the run, if the ledger recorded them.
     pub(super) periods: Option<Periods>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Due,
-    /// `None` means never again.
+    /// The job is not due until the given time. `None` means that it will never be due again.
     NotDue(Option<SystemTime>),
 }
 
 impl PastRun {
-    /// Returns the time `wait` after its start.
+    /// Returns the time at which `wait` has passed since the start of the run, allowing for a clock that was set back.
     fn start_plus(self, now: SystemTime, wait: Duration) -> SystemTime {
-        // A run can't have started in the future: the clock was set back, and by this clock the run started now at the
-        // latest. But if the clock is put right before the time is over, the run's start counts.
+        // If the run seems to start in the future, the clock was set back. By the new clock, the run started no later
+        // than the moment when that was first noticed, so count from there. But if the clock reaches the recorded start
+        // before the wait is over, as when it is corrected, count from the recorded start.
         let set_back = self.counts_from.min(now) + wait;
         if now < self.started && set_back < self.started { set_back } else { self.started + wait }
     }
 
-    /// Returns the end of its period, or `None` if that is over. A clock that was set back is treated as in
-    /// [`start_plus`](Self::start_plus).
+    /// Returns the end of the period that the run counts for, or `None` if that period is over. A clock that was set
+    /// back is handled as in [`start_plus`](Self::start_plus).
     fn period_end(self, now: SystemTime, periods: Periods) -> Option<SystemTime> {
         let (own, current) = (periods.of_run(self.started, self.periods), periods.at(now));
         let set_back = periods.at(self.counts_from.min(now)).end;
@@ -77,8 +79,8 @@ impl Policy {
         self.backoff.is_some() || self.max_attempts.is_some()
     }
 
-    /// `last` is the last run of the job for any key, `last_for_key` the last run for the key that is requested, if
-    /// any.
+    /// Decides whether the job is due at `now`. `last` is the job's last run, which is checked against the interval or
+    /// period. `last_for_key` is the last run for the requested key, if there is one. Both must allow a new run.
     pub(super) fn verdict(&self, now: SystemTime, last: Option<PastRun>, last_for_key: Option<PastRun>) -> Verdict {
         let last = last
             .filter(|_| self.interval.or(self.period).is_some())
@@ -93,13 +95,13 @@ impl Policy {
         }
     }
 
-    /// Returns when the slot of a run is free again. `None` means never.
+    /// Returns the time from which the run `past` allows another run, or `None` if it never will.
     fn next_due(&self, now: SystemTime, past: PastRun, interval: Option<Duration>) -> Option<SystemTime> {
         let next = self.retry_delay(past).or(interval).map(|wait| past.start_plus(now, wait));
         let Some(periods) = self.periods() else { return next };
         let Some(end) = past.period_end(now, periods) else { return Some(now) };
-        // After a change of the offset or the clock, the run's period may lie ahead. A retry before then would be for
-        // the previous one.
+        // After a change of the offset or the clock, the period of the past run may not have begun yet. Delay a retry
+        // until that period begins, because an earlier retry would count for the previous period.
         let start = end - periods.length;
         let earliest = if periods.at(now).start < start { start } else { now };
         Some(next.map_or(end, |next| next.max(earliest).min(end)))
@@ -127,11 +129,12 @@ impl Policy {
         self.no_retry_after_failure || self.is_last_attempt(attempt)
     }
 
+    /// Returns whether `past` failed or was abandoned, and will not be retried.
     pub(super) fn gives_up(&self, past: PastRun) -> bool {
         past.end != RunEnd::Succeeded && self.retry_delay(past).is_none()
     }
 
-    /// Returns the number of the attempt that follows `past` now.
+    /// Returns the attempt number for a run that starts at `now`. The number is 1 unless that run is a retry of `past`.
     pub(super) fn next_attempt(&self, now: SystemTime, past: PastRun) -> u64 {
         let is_same_period = self.periods().is_none_or(|periods| past.period_end(now, periods).is_some());
         if is_same_period && self.retry_delay(past).is_some() { past.attempt.saturating_add(1) } else { 1 }
@@ -246,14 +249,15 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(proptest::test_runner::Config { failure_persistence: None, ..Default::default() })]
 
-        /// Steps of so many minutes, after each of which the clock may be set back and an attempt is made.
+        /// Each step lets some minutes pass, may set the clock back, and then calls the job.
         #[test]
         fn runs_stay_one_to_about_two_intervals_apart_when_the_clock_is_set_back(
             steps in proptest::collection::vec((1..40_u32, proptest::prop_oneof![8 => 0..1_u32, 1 => 1..300_u32]), 1..100)
         ) {
             const MINUTE: Duration = Duration::from_secs(60);
             let (mut clock, mut past) = (NOW, None::<PastRun>);
-            // In real time: since the last run, and since the last run or setting of the clock.
+            // Both durations are in real time, not clock time. `undisturbed` is the time since the last run or the last
+            // change of the clock, whichever came later.
             let (mut since_run, mut undisturbed) = (HOUR, Duration::ZERO);
             for (minutes, back) in steps {
                 clock = clock + MINUTE * minutes - MINUTE * back;

@@ -15,17 +15,18 @@ type Diesel = diesel::result::Error;
 
 pub(super) const MAX_KEY_BYTES: usize = 255;
 
-/// The error of a [`SingletonJob`](crate::job::SingletonJob): what happened to which job, and what to do.
+/// An error of a [`SingletonJob`](crate::job::SingletonJob). The message names the job, and says what happened and what
+/// to do.
 ///
-/// | the closure has… | variants |
+/// | Has the closure run? | Variants |
 /// |---|---|
-/// | **not run** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
-/// | **run**, and could not record the run's result | [`NotRecorded`](Self::NotRecorded) |
-/// | as the error itself says | [`Lock`](Self::Lock) |
+/// | **No** | [`InvalidInterval`](Self::InvalidInterval), [`InvalidRetryTime`](Self::InvalidRetryTime), [`InvalidKey`](Self::InvalidKey), [`NoLedger`](Self::NoLedger), [`Ledger`](Self::Ledger), [`InvalidOptions`](Self::InvalidOptions), [`OutdatedLedger`](Self::OutdatedLedger), [`OtherKeyRunning`](Self::OtherKeyRunning), [`GivenUp`](Self::GivenUp) |
+/// | **Yes**, but the run's result could not be recorded | [`NotRecorded`](Self::NotRecorded) |
+/// | It depends on the inner error | [`Lock`](Self::Lock) |
 ///
-/// For code that returns Diesel's error, it is put into a
-/// [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), as [`NamedLockError`] is. `?` into a `JobError`
-/// recovers it:
+/// You can use a job in a function that returns Diesel's error. Like a [`NamedLockError`], the `JobError` is then
+/// wrapped in a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError). Converting Diesel's error to a
+/// `JobError`, for example with `?`, recovers the original error:
 ///
 /// ```no_run
 /// use diesel::prelude::*;
@@ -44,8 +45,8 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
-    /// An error of the job's lock, which says whether the closure has run. If the closure returns a `JobError`, perhaps
-    /// an error of the closure itself.
+    /// An error of the job's lock. [`NamedLockError::work_ran`] tells you whether the closure has run. If the closure's
+    /// error type is `JobError`, this variant may also hold an error of the closure itself.
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -59,7 +60,7 @@ pub enum JobError {
         given: Duration,
     },
 
-    /// The time after which an abandoned run is due again is too long. No I/O took place.
+    /// The time that was passed to `retry_abandoned_after` is too long. No I/O took place.
     #[error("job `{job}` has not run: invalid time {given:?} for `retry_abandoned_after`: must be at most 1000 years")]
     #[non_exhaustive]
     InvalidRetryTime {
@@ -85,7 +86,8 @@ pub enum JobError {
         key: String,
     },
 
-    /// There is no ledger, or this account may not read it, or there is no current database. The closure has not run.
+    /// The ledger table does not exist, the account may not read it, or the connection has no current database. The
+    /// closure has not run.
     #[error(
         "job `{job}` has not run: the connection has no database, or that has no table `named_lock_ledger` that this \
          account may see; run this crate's migration `00000000000002-namedlock_create_named_lock_ledger` \
@@ -99,10 +101,10 @@ pub enum JobError {
         source: Diesel,
     },
 
-    /// The ledger could not be read, or the start could not be written to it. The closure has not run.
+    /// The ledger could not be read, or the start of the run could not be written to it. The closure has not run.
     ///
-    /// It is also returned if a transaction that raw SQL left open could not be committed. The server may have rolled
-    /// it back.
+    /// This error is also returned if a transaction that raw SQL left open could not be committed. The server may have
+    /// rolled back that transaction.
     ///
     /// If the connection broke while the start was being written, the ledger may show an abandoned run.
     #[error("job `{job}` has not run: its ledger can't be read or written: {source}")]
@@ -117,19 +119,20 @@ pub enum JobError {
         is_transient: bool,
     },
 
-    /// The closure has run and returned `Ok`, but it is not confirmed that its end was written to the ledger. If it was
-    /// not, the ledger shows the run as abandoned, and by default the job is due again at once.
-    /// [`status`](super::SingletonJob::status) says which.
+    /// The closure has run and returned `Ok`, but the server did not confirm that the end of the run was written to the
+    /// ledger. If the write was lost, the ledger shows the run as abandoned, and by default the job is immediately due
+    /// again. Call [`status`](super::SingletonJob::status) to find out whether the end was recorded.
     ///
-    /// This happens if the connection breaks, or if the session can no longer write to the ledger because the closure
-    /// has left:
+    /// This error occurs if the connection breaks. It also occurs if the closure leaves the session in one of these
+    /// states, in which the end of the run can't be recorded:
     ///
-    /// * `LOCK TABLES`,
-    /// * an XA transaction that has ended and is not committed,
-    /// * a transaction, or a session, that is `READ ONLY`,
-    /// * another current database (`USE`),
-    /// * another `pseudo_thread_id`: the session is then not known to be the one that ran the job,
-    /// * a transaction begun by raw SQL that the server has rolled back: what the closure wrote in it is gone.
+    /// * `LOCK TABLES` is still in effect.
+    /// * An XA transaction has ended but is not committed.
+    /// * The transaction or the session is `READ ONLY`.
+    /// * The current database was changed with `USE`.
+    /// * `pseudo_thread_id` was changed, so the session is no longer recognised as the one that ran the job.
+    /// * The server has rolled back a transaction that raw SQL began. The closure's writes in that transaction are
+    ///   lost.
     #[error(
         "job `{job}` has run and succeeded, but its ledger did not confirm that and may show the run as abandoned and \
          due again: {source}"
@@ -138,8 +141,8 @@ pub enum JobError {
     NotRecorded {
         /// The job.
         job: LockName,
-        /// Diesel's error. [`NotFound`](diesel::result::Error::NotFound) if the row of this run is gone, or now
-        /// belongs to another run.
+        /// Diesel's error. It is [`NotFound`](diesel::result::Error::NotFound) if the ledger row of this run has been
+        /// deleted, or now belongs to another run.
         r#source: Diesel,
     },
 
@@ -153,7 +156,8 @@ pub enum JobError {
         reason: String,
     },
 
-    /// The ledger has the format of an older release, and the call needs the new one. The closure has not run.
+    /// The ledger table has the format of an older release, but this call needs the upgraded table. The closure has not
+    /// run.
     #[error(
         "job `{job}` has not run: periods, retries, locks per key or database and `make_due` need a newer table `named_lock_ledger`; run \
          this crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \
@@ -166,11 +170,12 @@ pub enum JobError {
         job: LockName,
     },
 
-    /// The key still has to run, but the job's lock stayed with a session that has not started this key. The closure
-    /// has not run.
+    /// The key still has to be run, but the job's lock could not be acquired in time, and its holder has not started
+    /// this key. The closure has not run.
     ///
-    /// Only a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
-    /// [`lock_per_key`](super::SingletonJob::lock_per_key) returns it. Others return [`Busy`](super::JobOutcome::Busy).
+    /// This error is returned only by a job with [`wait_for_lock`](super::SingletonJob::wait_for_lock) or
+    /// [`lock_per_key`](super::SingletonJob::lock_per_key). Other jobs return [`Busy`](super::JobOutcome::Busy)
+    /// instead.
     #[error(
         "job `{job}` has not run for key {:?}: another run holds its lock{}; try again, wait longer, or use a lock per key \
          on all machines",
@@ -183,14 +188,15 @@ pub enum JobError {
         job: LockName,
         /// The key that has not run.
         key: String,
-        /// The session that holds the lock, if it still did when the server was queried.
+        /// The session that holds the lock, or `None` if the lock had been released by the time the holder was looked
+        /// up.
         holder: Option<Box<SessionInfo>>,
     },
 
-    /// The period, key or interval has had its last attempt, without success. The closure has not run in this call.
+    /// The period, key or interval has used all of its attempts without success. The closure has not run in this call.
     ///
-    /// Only a job with [`fail_if_given_up`](super::SingletonJob::fail_if_given_up) returns it. Others return
-    /// [`NotDue`](super::JobOutcome::NotDue), and log this error at `warn`.
+    /// This error is returned only by a job with [`fail_if_given_up`](super::SingletonJob::fail_if_given_up). Other
+    /// jobs return [`NotDue`](super::JobOutcome::NotDue) instead, and log the error at `warn` level.
     #[error(
         "job `{job}` has not run: {}{}; fix the cause, then make it due or allow more attempts",
         .next.map_or_else(String::new, |next| format!("not due before {}, by the server's clock: ", format_rfc3339_seconds(next))),
@@ -200,7 +206,7 @@ pub enum JobError {
     GivenUp {
         /// The job.
         job: LockName,
-        /// Its key, if it has one.
+        /// The job's key, if it has one.
         key: Option<String>,
         /// The number of runs that failed or were abandoned.
         attempts: u64,
@@ -210,11 +216,11 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// Returns whether the closure has run, or may have: for [`NotRecorded`](Self::NotRecorded), and as
-    /// [`NamedLockError::work_ran`] says.
+    /// Returns whether the closure has run, or may have run. This is true for [`NotRecorded`](Self::NotRecorded). For
+    /// [`Lock`](Self::Lock), it is the result of [`NamedLockError::work_ran`].
     ///
-    /// It describes the call that made the error. If a closure returns the error of a nested job or section, that
-    /// closure has run, whatever this says.
+    /// The result describes the call that created the error. If your closure passes on the error of a nested job or
+    /// section, `work_ran` refers to the nested closure, and may be false even though your closure has run.
     ///
     /// ```
     /// # use diesel_named_lock::job::SingletonJob;
@@ -229,11 +235,11 @@ impl JobError {
         }
     }
 
-    /// Returns whether the closure has not run, and the same call may succeed later or on another connection.
+    /// Returns `true` if the closure has not run and the same call may succeed later or on another connection.
     ///
-    /// That holds for [`OtherKeyRunning`](Self::OtherKeyRunning), for some causes of [`Ledger`](Self::Ledger), and as
-    /// [`NamedLockError::is_transient`] says. Like [`work_ran`](Self::work_ran), it describes the call that made the
-    /// error, which may be a nested one.
+    /// Transient errors are [`OtherKeyRunning`](Self::OtherKeyRunning), some cases of [`Ledger`](Self::Ledger), and the
+    /// lock errors for which [`NamedLockError::is_transient`] is true. As with [`work_ran`](Self::work_ran), the result
+    /// describes the call that created the error, which may be a job or section nested inside your closure.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
@@ -248,14 +254,15 @@ pub(super) fn given_up(key: &Option<String>, attempts: u64) -> String {
     format!("{subject} was given up after attempt {attempts}")
 }
 
-/// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.
+/// Lets you use `?` on Diesel's errors in the closure. If Diesel's error wraps an error of this crate, the original
+/// error is recovered.
 impl From<Diesel> for JobError {
     fn from(error: Diesel) -> Self {
         recover(error, |error| Self::Lock(error.into()))
     }
 }
 
-/// For code that returns Diesel's error. See the example of [`JobError`].
+/// Lets you run a job in a function that returns Diesel's error. See the example at [`JobError`].
 impl From<JobError> for Diesel {
     fn from(error: JobError) -> Self {
         match error {
@@ -269,7 +276,7 @@ impl From<JobError> for Diesel {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LedgerError {
-    /// The connection's database has no ledger, or none that this account may read. Or no database is selected.
+    /// The ledger table does not exist, the account may not read it, or the connection has no current database.
     #[error(
         "the connection has no database, or that has no table `named_lock_ledger` that this account may see: run this \
          crate's migration `00000000000002-namedlock_create_named_lock_ledger`, or the SQL in its folder `migrations/`"

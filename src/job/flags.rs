@@ -1,27 +1,34 @@
-//! What a run records about itself beyond the columns of the table.
+//! Flags that describe a run and have no column of their own in the ledger.
 //!
-//! The marks are stored in `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Older releases only test
-//! whether that column equals `runs`, so they need no other table. The next run of any release outdates the marks, and
-//! `make_due` removes them.
+//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Older
+//! releases only test whether that column equals `runs`, so they ignore the flags and can use the same table.
+//!
+//! The stored flags become invalid when any release starts another run, because the run number then no longer matches.
+//! `make_due` removes the flags by overwriting the column.
 
+/// The factor that separates the two parts of `waived_run`: the flags are the quotient, and the run number is the
+/// remainder.
 pub(super) const UNIT: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunFlags {
     pub(super) is_for_key: bool,
     pub(super) is_for_period: bool,
-    /// Both are recorded at the start, because a killed run records nothing more.
+    /// Whether the job is given up if this run fails.
     pub(super) is_last_if_failed: bool,
+    /// Whether the job is given up if this run is abandoned. The flags are recorded at the start of the run, because a
+    /// run that is killed can't record anything later.
     pub(super) is_last_if_abandoned: bool,
 }
 
 impl RunFlags {
+    /// Returns the value for `waived_run`. A leading 1 bit makes the value larger than `run` even if no flag is set.
     pub(super) fn encode(self, run: u64) -> u64 {
         let bits = [self.is_for_key, self.is_for_period, self.is_last_if_failed, self.is_last_if_abandoned];
         bits.into_iter().fold(1, |all, bit| 2 * all + u64::from(bit)) * UNIT + run % UNIT
     }
 
-    /// Returns `None` unless `stored` has the marks of this run.
+    /// Decodes a value of `waived_run`. Returns `None` if `stored` contains no flags, or the flags of another run.
     pub(super) fn decode(stored: u64, run: u64) -> Option<Self> {
         let [is_for_key, is_for_period, is_last_if_failed, is_last_if_abandoned] =
             [8, 4, 2, 1].map(|bit| (stored / UNIT) & bit != 0);

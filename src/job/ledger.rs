@@ -1,7 +1,7 @@
-//! Reads from the ledger, and writes to it with a commit.
+//! Executes the ledger's statements, retries them, and commits the writes.
 //!
-//! The start is committed before the closure begins, and the end before the lock is released. That is so whatever raw
-//! SQL has begun before or does in the closure, and also if autocommit is off.
+//! The start of a run is committed before the closure begins, and its end is committed before the lock is released.
+//! This holds even if autocommit is off, or if raw SQL begins a transaction before the run or inside the closure.
 
 use std::time::SystemTime;
 
@@ -18,8 +18,9 @@ use crate::driver::{
     transaction::{commit, commit_with_retry, roll_back},
 };
 
-/// The longest texts that the ledger keeps, in characters.
+/// The maximum length of an error message in the ledger, in characters.
 const ERROR_CHARS: usize = 1000;
+/// The maximum length of a host name in the ledger, in characters.
 const HOST_CHARS: usize = 255;
 
 pub(super) async fn server_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<SystemTime> {
@@ -27,7 +28,8 @@ pub(super) async fn server_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Sy
     now.map_err(|failed| failed.error)?.pop().map(|now| now.0).ok_or(Error::NotFound)
 }
 
-/// Reads the ledger as this session sees it. In a transaction, that is as of its beginning.
+/// Reads rows from the ledger. Inside a transaction, the result comes from the transaction's snapshot and may be
+/// outdated.
 pub(super) async fn read<D: Driver<C>, C>(conn: &mut C, query: &Fragment<RowSqlType>) -> Result<Vec<Row>, Failed> {
     retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query.clone()).await)
 }
@@ -41,12 +43,14 @@ pub(super) async fn database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<Str
     Ok(names.pop().flatten().as_deref().map(text))
 }
 
-/// Ends the transaction that a read begins without autocommit. Its locks would stay otherwise.
+/// Commits after a read, unless the session autocommits. Without autocommit, a read begins a transaction, which would
+/// keep its locks until it is ended.
 pub(super) async fn end_read<D: Driver<C>, C>(conn: &mut C, autocommits: bool) -> Result<(), Failed> {
     if autocommits { Ok(()) } else { commit_with_retry::<D, C>(conn).await }
 }
 
-/// Executes and commits a statement that is alone in its transaction. Returns the number of rows.
+/// Executes and commits `change`, and returns the number of affected rows. The statement must be the only one in its
+/// transaction, because it is retried after a rollback.
 pub(super) async fn write<D: Driver<C>, C>(
     conn: &mut C,
     change: &Fragment,
@@ -63,12 +67,14 @@ async fn write_once<D: Driver<C>, C>(
     autocommits: bool,
     written: &mut usize,
 ) -> QueryResult<()> {
-    // If only the `COMMIT` was interrupted, the retry finds nothing left to change.
+    // Keep the highest count of all attempts. If only the `COMMIT` was interrupted, the retry finds no rows left to
+    // change.
     *written = D::change(conn, change.clone()).await?.max(*written);
     if autocommits { Ok(()) } else { commit::<D, C>(conn).await }
 }
 
-/// Executes and commits an `UPDATE` that should match a row. It is retried for the reason given at [`write_end`].
+/// Executes and commits an `UPDATE` that is expected to match a row. The statement is retried if it matches none,
+/// because an interrupted `UPDATE` can report zero rows without an error (see [`write_end`]).
 pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> Result<(), Failed> {
     for pause in pauses() {
         if retry!(D, conn, RetryOn::Rollback, D::change(conn, update.clone()).await)? > 0 {
@@ -79,18 +85,20 @@ pub(super) async fn update<D: Driver<C>, C>(conn: &mut C, update: &Fragment) -> 
     commit_with_retry::<D, C>(conn).await
 }
 
-/// Writes that this session's run succeeded, and commits that together with what raw SQL in the closure left
-/// uncommitted: both or neither. Returns `NotFound` if the last run in the ledger is not of this session.
+/// Records that this session's run succeeded. The record is committed atomically with any changes that raw SQL in the
+/// closure left uncommitted. Returns `NotFound` if the last run in the ledger does not belong to this session.
 pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
-    // Not retried if the server rolled back the transaction: what the closure wrote would be missing.
+    // Don't retry if the server rolled back the transaction. The retry would record a success although the closure's
+    // writes are gone.
     let written = retry!(D, conn, RetryOn::UnreadableError, write_end::<D, C>(conn, rows, end).await);
     if written.map_err(|failed| failed.error)? == 0 {
         return Err(Error::NotFound);
     }
     let Err(first) = commit::<D, C>(conn).await else { return Ok(()) };
     D::clear_cache(conn);
-    // The second attempt has nothing to commit if the first one succeeded after all, or was a rollback: a commit that
-    // waits for a backup and is killed.
+    // A second `COMMIT` that succeeds proves nothing, because it may have had nothing to commit. The first one may have
+    // taken effect despite its error, or it may have rolled back, as happens when a commit is killed while it waits for
+    // a backup. So read the ledger afterwards to see whether the end was recorded.
     if commit_with_retry::<D, C>(conn).await.is_err() {
         return Err(first);
     }
@@ -98,9 +106,10 @@ pub(super) async fn commit_success<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>
     if read::<D, C>(conn, &sql::read(rows)).await.is_ok_and(has_ended) { Ok(()) } else { Err(first) }
 }
 
-/// Rolls back what raw SQL in the closure left uncommitted, and writes that this session's run failed. Returns
-/// `NotFound` as [`commit_success`] does. Then nothing is rolled back, because this may be another session, which the
-/// closure swapped in.
+/// Rolls back any changes that raw SQL in the closure left uncommitted, and records that this session's run failed.
+///
+/// Returns `NotFound` if the last run in the ledger does not belong to this session. Nothing is rolled back in that
+/// case, because the closure may have replaced the connection with one that has a different session.
 pub(super) async fn commit_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<()> {
     if !read::<D, C>(conn, &sql::read(rows)).await.map_err(|failed| failed.error)?.iter().any(Row::is_from_this_session)
     {
@@ -119,8 +128,10 @@ async fn write_failure<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Frag
     commit::<D, C>(conn).await.map(|()| written)
 }
 
-/// Returns the number of rows written. If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report without an error
-/// that no row was found. So it is retried as long as the row is there.
+/// Executes the `UPDATE` that ends a run, and returns the number of rows that it matched.
+///
+/// If `KILL QUERY` interrupts an `UPDATE`, MariaDB 11.8 may report zero rows instead of an error. So after zero rows,
+/// the statement is retried if the ledger still has a row of this session.
 async fn write_end<D: Driver<C>, C>(conn: &mut C, rows: Rows<'_>, end: &Fragment) -> QueryResult<usize> {
     for pause in pauses() {
         let written = D::change(conn, end.clone()).await?;
@@ -136,7 +147,8 @@ pub(super) fn host() -> String {
     shortened(&gethostname::gethostname().to_string_lossy(), HOST_CHARS).to_owned()
 }
 
-/// MariaDB may treat an empty text as NULL, and NULL means success.
+/// Returns the error message to store in the ledger, truncated to fit its column. An empty message is replaced, because
+/// MariaDB may store an empty string as NULL, and NULL means that the run succeeded.
 pub(super) fn storable_error(error: &str) -> &str {
     if error.is_empty() { "an error without a message" } else { shortened(error, ERROR_CHARS) }
 }

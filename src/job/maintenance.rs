@@ -1,4 +1,4 @@
-//! Makes a job due, and removes its old keys.
+//! The implementation of `make_due` and `remove_keys_older_than`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -20,11 +20,13 @@ use crate::{
 };
 
 impl SingletonJob {
+    /// Makes the job due by marking its last run as waived. A waived run does not delay the next run.
     pub(super) async fn waive_last_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.begin_maintenance::<D, C>(conn).await?;
         let rows = Rows { with_job_row: self.depends_on_job_row(), ..self.rows() };
         let Err(failed) = ledger::update::<D, C>(conn, &sql::make_due(rows)).await else { return Ok(()) };
-        // If the table can be read, only a privilege is missing, and the server's error names it.
+        // The error may mean a missing table or a missing privilege, so try to read the table. If that works, only a
+        // privilege is missing, and we return the server's error, which names the privilege.
         if failed.is_no_table() {
             let autocommits = self.snapshot::<D, C>(conn).await?.autocommits();
             ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
@@ -55,6 +57,7 @@ impl SingletonJob {
         }
     }
 
+    /// Returns the keys in `old` that are not running. Each key in `old` is paired with whether its last run has ended.
     async fn keys_not_running<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -73,7 +76,8 @@ impl SingletonJob {
         Ok(keys)
     }
 
-    /// Changes of the ledger are committed, so transactions are treated as they are before a run.
+    /// Validates the options and prepares the session for a write to the ledger. The write will be committed, so, as
+    /// before a run, a Diesel transaction is refused and a transaction begun by raw SQL is committed.
     async fn begin_maintenance<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), JobError> {
         self.check_values()?;
         acquire::check::<D, C>(conn, self.name())?;

@@ -1,4 +1,38 @@
-//! Jobs that run on one machine only: a lock, and a ledger of the runs.
+//! Jobs that run on only one of several machines.
+//!
+//! A [`SingletonJob`] uses a named lock so that its runs don't overlap. It can also record its runs in a table, called
+//! the *ledger*, so that the next machine does not repeat work that is already done.
+
+// # Terms
+//
+// * The *job row* is the ledger row whose key is empty. Each key of the job has a *key row*, and a job with periods
+//   also has a *period row* (see `snapshot`). A row describes only its last run.
+// * The *job's lock* is the lock that all keys of a job share. With `lock_per_key`, each key also has a *key lock*.
+// * A run is *abandoned* if the ledger shows no end for it and its session no longer holds its lock.
+// * A period, key or interval is *given up* when its last allowed attempt has failed or was abandoned.
+// * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
+// * The ledger is *upgraded* if it has the six columns that were added after 0.1. The code works with both formats, and
+//   older releases of this crate may write to the same table at the same time.
+//
+// # The steps of a run
+//
+// `blocking` and `nonblocking` contain the public methods. They acquire the locks and call the closure, and use shared
+// async code for the other steps. A job without a ledger only checks its options and runs the closure under its lock. A
+// job with a ledger does the following:
+//
+// 1. `protocol` validates the options (`check`) and reads the ledger without a lock. The call ends here if the job is
+//    certainly not due.
+// 2. With the lock held, `start` reads the ledger again, decides whether the job is due, and commits the start of the
+//    run.
+// 3. The closure runs.
+// 4. `protocol` commits the end of the run, and then the lock is released.
+//
+// # The other modules
+//
+// `sql` builds the statements, and `ledger` executes, retries and commits them. `row` interprets one row, with the help
+// of `flags` and `server_time`, and `snapshot` combines the rows of one job. `due` and `period` compute when a job is
+// due, without any I/O. `status` and `maintenance` implement the operations that don't run the job. `singleton`,
+// `outcome` and `error` define the public types.
 
 #[cfg(feature = "blocking")]
 mod blocking;

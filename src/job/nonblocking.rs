@@ -32,10 +32,10 @@ use crate::{
     section::{acquire::Request, outcome::Section},
 };
 
-/// A job that one of several machines runs: [`job::SingletonJob`] for async connections.
+/// A job that runs on only one of several machines. This is the async version of [`job::SingletonJob`].
 ///
-/// The options are documented there. They and the ledger are the same here. The two types convert into each other by
-/// `From`.
+/// The blocking and async types have the same options and use the same ledger, so see [`job::SingletonJob`] for the
+/// details. You can convert between the two types with `From`.
 ///
 /// ```no_run
 /// use std::{sync::LazyLock, time::Duration};
@@ -98,19 +98,19 @@ impl SingletonJob {
         Self(self.0.once_for(key))
     }
 
-    /// Gives each key a lock of its own, like [`SingletonJob::lock_per_key`](crate::job::SingletonJob::lock_per_key).
+    /// Gives each key its own lock, like [`SingletonJob::lock_per_key`](crate::job::SingletonJob::lock_per_key).
     pub fn lock_per_key(self) -> Self {
         Self(self.0.lock_per_key())
     }
 
-    /// Makes the locks belong to the database, like
+    /// Gives the job separate locks in each database, like
     /// [`SingletonJob::per_database`](crate::job::SingletonJob::per_database).
     pub fn per_database(self) -> Self {
         Self(self.0.per_database())
     }
 
-    /// Also holds `lock` from before the start is recorded. This is for the program `named-lock`, and no part of the
-    /// API.
+    /// Makes a run also hold `lock`, which is acquired before the start is recorded. This method exists for the
+    /// `named-lock` program, and is not part of the public API.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn also_lock(mut self, lock: crate::lock::nonblocking::NamedLock) -> Self {
@@ -136,20 +136,21 @@ impl SingletonJob {
         Self(self.0.retry_backoff(first, max))
     }
 
-    /// Limits the runs for one period, key or interval, like
+    /// Limits the number of attempts for one period, key or interval, like
     /// [`SingletonJob::max_attempts`](crate::job::SingletonJob::max_attempts).
     pub fn max_attempts(self, attempts: u32) -> Self {
         Self(self.0.max_attempts(attempts))
     }
 
-    /// Makes it an error that the job was given up, like
+    /// Makes a call return an error if the job was given up, like
     /// [`SingletonJob::fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     pub fn fail_if_given_up(self) -> Self {
         Self(self.0.fail_if_given_up())
     }
 
-    /// Sets when a run that never ended is due again, like
-    /// [`SingletonJob::retry_abandoned_after`](crate::job::SingletonJob::retry_abandoned_after). Defaults to at once.
+    /// Sets when the job is due again after an abandoned run, like
+    /// [`SingletonJob::retry_abandoned_after`](crate::job::SingletonJob::retry_abandoned_after). By default, the job is
+    /// immediately due again.
     pub fn retry_abandoned_after(self, time: Duration) -> Self {
         Self(self.0.retry_abandoned_after(time))
     }
@@ -182,20 +183,21 @@ impl SingletonJob {
         self.0.check()
     }
 
-    /// Runs `work` if the job is due and does not run elsewhere. Does not wait for the lock, unless [told
-    /// to](Self::wait_for_lock).
+    /// Runs `work` if the job is due and is not running elsewhere. The call does not wait for the lock, unless you set
+    /// [`wait_for_lock`](Self::wait_for_lock).
     ///
-    /// [`SingletonJob::run`](crate::job::SingletonJob::run) says what is recorded, and when. With a ledger, it costs
-    /// fifteen round trips on a warm connection, or four if the job is not due.
+    /// See the blocking [`SingletonJob::run`](crate::job::SingletonJob::run) for what is recorded in the ledger, and
+    /// when. On a connection with a warm statement cache, a run with a ledger takes fifteen round trips,
+    /// or four if the job is not due.
     ///
     /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation), and the run shows as
     /// [`Abandoned`](super::JobState::Abandoned), as if its process had been killed.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of this crate, which is then logged at `warn`.
-    /// Otherwise returns a [`JobError`], converted by `E::from`. Its documentation says for which variants `work` has
-    /// run.
+    /// Returns the error of `work`, if it fails. If this crate also encounters an error in that call, the crate's error
+    /// is only logged at `warn` level. Any other failure is returned as a [`JobError`], converted with `E::from`. The
+    /// documentation of `JobError` lists the variants for which `work` has run.
     pub fn run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
@@ -212,8 +214,8 @@ impl SingletonJob {
         self.run_with(conn, async move |conn, _| work(conn).await)
     }
 
-    /// Runs the job like [`run`](Self::run), and tells `work` its period or key, and its attempt:
-    /// `async |conn, run| …`.
+    /// Runs the job like [`run`](Self::run), and also passes `work` a [`JobRun`] with the period or key and the attempt
+    /// number. Write the closure as `async |conn, run| …`.
     ///
     /// # Errors
     ///
@@ -236,7 +238,7 @@ impl SingletonJob {
         run_on(self.0.clone(), conn, work)
     }
 
-    /// Runs the job on a connection inside a value of your own, like
+    /// Runs the job on a connection that is wrapped in one of your own types, like
     /// [`SingletonJob::run_within`](crate::job::SingletonJob::run_within).
     ///
     /// # Errors
@@ -261,10 +263,11 @@ impl SingletonJob {
         run_on(self.0.clone(), Within { outer, to_connection }, async move |outer: &mut O, _| work(outer).await)
     }
 
-    /// Runs `async |watch, run| …` while the session is kept alive, like
-    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive).
+    /// Runs the job while pings keep the session alive, like
+    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive). Write the closure as `async |watch,
+    /// run| …`.
     ///
-    /// The task that runs `work` also sends the pings, so `work` must not block its thread: compute in
+    /// The task that runs `work` also sends the pings, so `work` must not block its thread. Move long computations to
     /// `spawn_blocking`, and call [`Watch::is_lost`] between steps.
     ///
     /// # Errors
@@ -295,11 +298,11 @@ impl SingletonJob {
     /// Returns the keys that are given up, like
     /// [`SingletonJob::given_up_keys`](crate::job::SingletonJob::given_up_keys).
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped before it completes, the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns the errors of its blocking namesake.
+    /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn given_up_keys<C: AnyConnection>(
         &self,
@@ -312,14 +315,14 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the name of the lock on this connection, like
+    /// Returns the name of the lock that a run on this connection holds, like
     /// [`SingletonJob::lock_name_on`](crate::job::SingletonJob::lock_name_on).
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped before it completes, the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns the errors of its blocking namesake.
+    /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn lock_name_on<C: AnyConnection>(
         &self,
@@ -334,11 +337,11 @@ impl SingletonJob {
 
     /// Makes the job, or its key, due, like [`SingletonJob::make_due`](crate::job::SingletonJob::make_due).
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped before it completes, the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns the errors of its blocking namesake.
+    /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn make_due<C: AnyConnection>(&self, conn: &mut C) -> impl Future<Output = Result<(), JobError>> + Send {
         async move {
@@ -351,11 +354,11 @@ impl SingletonJob {
     /// Removes old keys in batches, like
     /// [`SingletonJob::remove_keys_older_than`](crate::job::SingletonJob::remove_keys_older_than).
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped before it completes, the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns the errors of its blocking namesake.
+    /// Returns the same errors as the blocking version.
     #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
     pub fn remove_keys_older_than<C: AnyConnection>(
         &self,
@@ -369,10 +372,10 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the job's last run, from the ledger, like [`SingletonJob::status`](crate::job::SingletonJob::status).
-    /// `None` if it never ran.
+    /// Reads the job's last run from the ledger, like [`SingletonJob::status`](crate::job::SingletonJob::status).
+    /// Returns `None` if the job has never run.
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped before it completes, the connection is marked as broken.
     ///
     /// # Errors
     ///
@@ -390,10 +393,10 @@ impl SingletonJob {
     }
 }
 
-/// Returns the last run of every job, and of every key, that the ledger of the connection's database knows, like
+/// Returns the last run of every job and every key in the ledger of the connection's database, like
 /// [`read_ledger`](fn@crate::job::read_ledger).
 ///
-/// If the future is dropped, the connection is marked broken.
+/// If the future is dropped before it completes, the connection is marked as broken.
 ///
 /// # Errors
 ///
@@ -409,13 +412,13 @@ pub fn read_ledger<C: AnyConnection>(
     }
 }
 
-/// Returns the time by the server's clock, like [`server_time`](fn@crate::job::server_time).
+/// Returns the current time of the server's clock, like [`server_time`](fn@crate::job::server_time).
 ///
-/// If the future is dropped, the connection is marked broken.
+/// If the future is dropped before it completes, the connection is marked as broken.
 ///
 /// # Errors
 ///
-/// Returns the errors of its blocking namesake.
+/// Returns the same errors as the blocking version.
 #[expect(clippy::manual_async_fn, reason = "`Send` is part of the signature, also for generic callers")]
 pub fn server_time<C: AnyConnection>(conn: &mut C) -> impl Future<Output = QueryResult<SystemTime>> + Send {
     async move {
@@ -437,7 +440,8 @@ impl From<SingletonJob> for job::SingletonJob {
     }
 }
 
-/// An [`AsyncWork`] with a [`JobRun`] as its second argument. There is nothing to implement by hand.
+/// An async closure like [`AsyncWork`], but with a [`JobRun`] as its second argument. The trait is implemented for all
+/// such closures, so you never need to implement it yourself.
 pub trait AsyncJobWork<A, T>:
     AsyncFnOnce(A, JobRun) -> T + FnOnce(A, JobRun) -> <Self as AsyncJobWork<A, T>>::Future
 {
@@ -479,17 +483,19 @@ where
     let ran = scope.run(pin!(caught(run_locked(&job, &mut active, autocommits, work)))).await;
     #[cfg(feature = "cli")]
     if let Some(mut tracker) = second_tracker {
-        // Only the end of the session can have lost it, and the job's own lock reports that.
+        // Ignore a failed release. The second lock can only have been lost together with the session, and the release
+        // of the job's own lock reports that.
         let _ = scope.run(pin!(tracker.release::<Nonblocking, _>(active.conn()))).await;
     }
-    // Roll back raw transactions on release, in case recording the outcome has failed and left one open.
+    // Have the release roll back any transaction that Diesel doesn't know about. Such a transaction can be left open if
+    // recording the outcome has failed.
     active.tracker().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
     let Section { value, waited, held, error } = active.finish(ran).await.section;
     job.final_outcome(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }
 
-/// Acquires the lock of [`SingletonJob::also_lock`] in the time that is left. The job's own lock guards it against
-/// cancellation.
+/// Acquires the lock of [`SingletonJob::also_lock`], waiting for whatever is left of the job's timeout. The second lock
+/// needs no cancellation guard, because the guard of the job's own lock closes the same session.
 #[cfg(feature = "cli")]
 async fn acquire_second<P: AsyncAccess>(
     job: &job::SingletonJob,
@@ -502,6 +508,7 @@ async fn acquire_second<P: AsyncAccess>(
     Ok(Some(tracker))
 }
 
+/// Performs the part of a run during which the lock is held: records the start, calls `work`, and records the end.
 async fn run_locked<P, T, E, F>(
     job: &job::SingletonJob,
     active: &mut ActiveSection<P>,
@@ -550,6 +557,8 @@ async fn acquire<P: AsyncAccess>(
     Err(finished(conn, skip))
 }
 
+/// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the
+/// job's lock while it records the start.
 async fn start<C: AnyConnection>(job: &job::SingletonJob, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
     if !job.has_key_lock {
         return job.start::<Nonblocking, C>(conn, autocommits).await;

@@ -6,9 +6,10 @@ use humantime::format_rfc3339_seconds;
 
 use crate::session::{ConnectionId, SessionInfo};
 
-/// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). It is no error if there was nothing to do.
+/// The outcome of [`SingletonJob::run`](crate::job::SingletonJob::run). A job that is busy or not due is reported here
+/// rather than as an error.
 ///
-/// Its text, for a log, says whether the closure has run, and if not, why.
+/// The `Display` text of an outcome is meant for logs. It says whether the closure has run, and if not, why.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -29,21 +30,25 @@ use crate::session::{ConnectionId, SessionInfo};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the closure may not have run"]
 pub enum JobOutcome<T> {
-    /// The closure ran in this call, alone to its end, and returned this value.
+    /// The closure ran in this call, had exclusive access until it finished, and returned this value.
     Ran(T),
-    /// Another session holds the job's lock, described as far as the server shows it. `None` if the lock was free again
-    /// when the server was asked. The closure has not run. The other session runs the job, or is finding out whether it
-    /// is due.
+    /// The closure has not run, because another session holds the job's lock. That session is either running the job or
+    /// checking whether it is due.
     ///
-    /// **It may be running another key**, unless the job has [`lock_per_key`](crate::job::SingletonJob::lock_per_key)
-    /// or [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
+    /// The value describes the holder of the lock, as far as the server shows it. It is `None` if the lock had been
+    /// released by the time the holder was looked up.
+    ///
+    /// **The holder may be running a different key of the job**, unless the job has
+    /// [`lock_per_key`](crate::job::SingletonJob::lock_per_key) or
+    /// [`wait_for_lock`](crate::job::SingletonJob::wait_for_lock).
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
-    /// **That does not mean that it has succeeded.** It may be waiting for a retry, or it was given up and lacks
-    /// [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. It may also have been
+    /// given up, unless you set [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     NotDue {
-        /// When it is due next, by the server's clock. `None` if this key has succeeded or has had its last attempt.
+        /// When the job is due next, according to the server's clock. `None` if this key has succeeded or has used all
+        /// of its attempts.
         next: Option<SystemTime>,
     },
 }
@@ -64,50 +69,56 @@ impl<T> fmt::Display for JobOutcome<T> {
     }
 }
 
-/// What a run is for. [`SingletonJob::run_with`](crate::job::SingletonJob::run_with) passes it to the closure.
+/// The period or key that a run is for, and its attempt number.
+/// [`SingletonJob::run_with`](crate::job::SingletonJob::run_with) passes this value to the closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobRun {
-    /// The [period](crate::job::SingletonJob::once_per), if the job has periods. It has begun, by the server's clock.
+    /// The [period](crate::job::SingletonJob::once_per) that the run is for, if the job has periods. The period has
+    /// already begun according to the server's clock.
     pub period: Option<Range<SystemTime>>,
     /// The [key](crate::job::SingletonJob::once_for), if the job has one.
     pub key: Option<String>,
-    /// The number of this attempt for the period, key or interval, on all machines together. The first one is 1.
+    /// The number of this attempt for the period, key or interval, counted across all machines and starting at 1.
     ///
-    /// For an interval, it stops at 2 until the ledger is upgraded.
+    /// For a job with an interval, the number never exceeds 2 unless the ledger has been
+    /// [upgraded](crate::docs::upgrading).
     pub attempt: u64,
 }
 
-/// The last run of a job, as [`SingletonJob::status`](crate::job::SingletonJob::status) reads it. Its times are the
-/// server's.
+/// The last run of a job, as returned by [`SingletonJob::status`](crate::job::SingletonJob::status). All times come
+/// from the server's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStatus {
-    /// The number of runs that were started, for the key that was requested or for the job. Once a job has periods,
-    /// keys no longer add to it.
+    /// The number of runs that were started for the requested key, or for the whole job if no key was requested. Once
+    /// a job has periods, the runs of its keys no longer add to the job's count.
     pub runs: u64,
     /// When the last run started.
     pub started: SystemTime,
-    /// The state of that run.
+    /// The state of the last run.
     pub state: JobState,
-    /// The name of the host that it ran on, as that host reports it.
+    /// The name of the host that started the run, as that host reports it.
     pub host: String,
-    /// The id of its process, on that host.
+    /// The id of the process that started the run, on `host`.
     pub process_id: u32,
-    /// Its connection id, which `KILL` accepts while it runs.
+    /// The connection id of the run's session. You can pass it to `KILL` while the run is in progress.
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// A ledger that is not upgraded, and a process of an older release, record only the last run. This field and the
-    /// next one miss such a run once another one of that kind has replaced it.
+    /// Only the last run is recorded if the ledger is not [upgraded](crate::docs::upgrading), or if an older release
+    /// of this crate runs the job. After two such runs in a row, `last_success` and `failures` don't include the
+    /// first one.
     pub last_success: Option<SystemTime>,
-    /// The number of runs that failed or were abandoned since then.
+    /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
     /// Whether the run failed or was abandoned, and was the last attempt for its period, key or interval.
     ///
-    /// It stays true until the next run starts, or until [`make_due`](crate::job::SingletonJob::make_due). Older
-    /// releases, and a ledger that is not upgraded, don't record a last attempt. Their runs are judged only by the
-    /// options of the job whose status is read.
+    /// `given_up` stays true until the next run starts, or until you call
+    /// [`make_due`](crate::job::SingletonJob::make_due).
+    ///
+    /// Older releases of this crate don't record that an attempt was the last one, and neither does a ledger that is
+    /// not upgraded. For such runs, `given_up` depends only on the options of the job on which you call `status`.
     pub given_up: bool,
 }
 
@@ -115,23 +126,23 @@ pub struct JobStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobState {
-    /// It has not ended, and its session holds the lock.
+    /// The run has not ended, and its session holds the lock.
     Running,
-    /// It has not ended, and its session does not hold the lock: its process or its session was killed, or its end
-    /// could not be recorded. If only the session was killed, the closure may still run.
+    /// The ledger shows no end for the run, but its session no longer holds the lock. Either its process or its session
+    /// was killed, or its end could not be recorded. If only the session was killed, the closure may still be running.
     Abandoned,
     /// The closure returned `Ok`.
     #[non_exhaustive]
     Succeeded {
-        /// When it ended.
+        /// When the run ended.
         ended: SystemTime,
     },
     /// The closure returned an error, panicked, lost its lock, or left a transaction open.
     #[non_exhaustive]
     Failed {
-        /// When it ended.
+        /// When the run ended.
         ended: SystemTime,
-        /// The error's text, its first 1,000 characters.
+        /// The first 1,000 characters of the error's text.
         error: String,
     },
 }
@@ -141,11 +152,11 @@ pub enum JobState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LedgerEntry {
-    /// The name of the job, which is that of its lock.
+    /// The name of the job, which by default is also the name of its lock.
     pub job: String,
-    /// What the run was for ([`once_for`](crate::job::SingletonJob::once_for)). `None` for the job itself: its last
-    /// period, or without periods its last run for any key.
+    /// The [key](crate::job::SingletonJob::once_for) of the run, or `None` in the entry for the job as a whole. That
+    /// entry shows the job's last period or, if the job has no periods, its last run for any key.
     pub key: Option<String>,
-    /// The run.
+    /// The last run of the job or key.
     pub status: JobStatus,
 }

@@ -1,16 +1,19 @@
-//! Fixed periods of the server's clock.
+//! Divides the server's time into the fixed periods of `once_per`.
 
 use std::{
     ops::Range,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The key of the period row, which [`snapshot`](super::snapshot) explains.
+/// The reserved key of the ledger row that records a job's last period. [`snapshot`](super::snapshot) explains why this
+/// row exists.
 pub(super) const PERIOD_KEY: &str = "#named-lock:period";
 
+/// The longest time by which a call may be early and still count for the next period.
 const MAX_TOLERANCE: Duration = Duration::from_secs(10);
 
-/// Both times are whole milliseconds, and the offset is less than the length.
+/// The schedule of a job with `once_per`. `length` and `offset` are whole milliseconds, and `offset` is less than
+/// `length`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Periods {
     pub(super) length: Duration,
@@ -18,7 +21,8 @@ pub(super) struct Periods {
 }
 
 impl Periods {
-    /// Returns the period that a call at `time` is for. A timer that fires a little early means the next period.
+    /// Returns the period that a call at `time` counts for. A call shortly before the end of a period counts for the
+    /// next period, because timers may fire a little early.
     pub(super) fn at(self, time: SystemTime) -> Range<SystemTime> {
         let time = time + MAX_TOLERANCE.min(self.length / 10);
         let since_first = time.duration_since(UNIX_EPOCH).unwrap_or_default() + self.length - self.offset;
@@ -27,9 +31,11 @@ impl Periods {
         end - self.length..end
     }
 
-    /// Returns the period that a run counts for if it `started` under the `recorded` periods.
+    /// Returns the period of this schedule that a past run counts for. `recorded` is the schedule that the run used, if
+    /// it is known.
     ///
-    /// After a change of the offset, that is the period which overlaps most with the one that it ran for.
+    /// If the offset has changed since the run, the result is the new period that overlaps most with the run's original
+    /// period.
     pub(super) fn of_run(self, started: SystemTime, recorded: Option<Self>) -> Range<SystemTime> {
         let Some(old) = recorded.filter(|old| old.length == self.length) else { return self.at(started) };
         let start = old.at(started).start + self.offset - old.offset;
@@ -41,8 +47,8 @@ impl Periods {
         start..start + self.length
     }
 
-    /// Returns the text for `key_lock` in the period row. Because of the NUL, no release takes it for the name of a
-    /// lock.
+    /// Encodes the schedule for the period row, which stores it in the column `key_lock`. The text contains a NUL, so
+    /// no release mistakes it for the name of a lock.
     pub(super) fn encode(self) -> String {
         format!("{}\0{}", self.length.as_millis(), self.offset.as_millis())
     }

@@ -1,9 +1,13 @@
-//! The protocol of a run, written once over any driver. The caller acquires the locks and runs the closure.
+//! The steps of a run that blocking and async jobs share. The callers in `blocking` and `nonblocking` acquire the locks
+//! and run the closure.
 //!
-//! Every run, of any release, reads the ledger and writes its start under the job's lock. A run with a lock per key
-//! acquires that lock first, names it in the key's row, and releases the job's lock after the start. So whoever holds
-//! the job's lock sees each run in progress, and machines with and without a lock per key exclude each other. For older
-//! releases, a constraint of the table does that.
+//! Every run, in every release of this crate, holds the job's lock while it reads the ledger and records its start. A
+//! run with `lock_per_key` acquires its key lock first, stores the name of that lock in the key's row, and releases the
+//! job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in progress, so
+//! machines with and without `lock_per_key` never run the same key at once.
+//!
+//! Older releases don't know about key locks. A `CHECK` constraint on the ledger stops them from starting a key that is
+//! running under its key lock.
 
 use std::{
     any::Any,
@@ -70,19 +74,22 @@ impl From<JobError> for Skip {
     }
 }
 
-/// The run of a job without a ledger.
+/// The [`JobRun`] that the closure receives if the job has no ledger.
 pub(super) const UNRECORDED: JobRun = JobRun { period: None, key: None, attempt: 1 };
 
 impl SingletonJob {
-    /// Without a ledger, a job is always due.
+    /// Returns whether the job records its runs in the ledger. A job without a ledger is always due.
     pub(super) fn has_ledger(&self) -> bool {
         self.policy.interval.is_some() || self.policy.period.is_some() || self.key.is_some()
     }
 
+    /// Returns whether the job has an option that needs the columns which the ledger's upgrade adds.
     pub(super) fn needs_upgrade(&self) -> bool {
         self.policy.period.is_some() || self.policy.limits_retries() || self.has_key_lock || self.is_per_database
     }
 
+    /// Returns whether the job row can affect when this job is due. For a key without an interval, only the key's row
+    /// matters.
     pub(super) fn depends_on_job_row(&self) -> bool {
         self.key.is_none() || self.policy.interval.is_some()
     }
@@ -93,7 +100,8 @@ impl SingletonJob {
         Rows { job: self.name().as_str(), with_job_row: true, key }
     }
 
-    /// Returns the last run for this job's key, periods or interval.
+    /// Returns the row with the last run for this job's key, periods or interval. For a job with none of these options,
+    /// returns the row that represents the job as a whole.
     pub(super) fn relevant_row<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Row> {
         match (&self.key, self.policy.period, self.policy.interval) {
             (Some(_), ..) => snapshot.key.as_ref(),
@@ -103,7 +111,8 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the job with the locks that it has on this connection.
+    /// Returns a copy of the job that has the right lock names for `conn`. With `per_database`, the lock names depend
+    /// on the connection's current database, so this method queries its name.
     pub(super) async fn resolve_database<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Self, JobError> {
         if !self.is_per_database {
             return Ok(self.clone());
@@ -113,7 +122,7 @@ impl SingletonJob {
             database.map_err(|failed| NamedLockError::Broken { name: self.name().clone(), source: failed.error })?;
         let database =
             database.ok_or_else(|| JobError::NoLedger { job: self.name().clone(), source: Error::NotFound })?;
-        // Names that differ in letter case are one database on some systems.
+        // Ignore letter case, because some systems treat names that differ only in case as the same database.
         Ok(Self { database: Some(folded(&database)), ..self.clone() })
     }
 
@@ -122,34 +131,36 @@ impl SingletonJob {
         Ok((Names::One(self.lock_name()), self.lock.clone().timeout(self.wait.unwrap_or_default()).request()?))
     }
 
-    /// Returns the job's lock, for the start of a run with a lock per key. It always waits, because other keys hold it
-    /// only briefly.
+    /// Returns the job's lock, which a run with `lock_per_key` holds while it records its start. The request waits even
+    /// without `wait_for_lock`, because other keys hold the job's lock only briefly.
     pub(super) fn start_lock(&self) -> Result<(Names, Request), JobError> {
         let lock = self.lock.clone().timeout(self.wait.unwrap_or_default().max(NamedLock::DEFAULT_TIMEOUT));
         Ok((Names::One(self.job_lock()), Request { idle_limit: None, ..lock.request()? }))
     }
 
-    /// Does all that comes before the lock. Returns the results of [`resolve_database`](Self::resolve_database) and
-    /// [`precheck`](Self::precheck).
+    /// Performs the steps of a run that come before the lock is acquired. Returns the job from
+    /// [`resolve_database`](Self::resolve_database), and whether [`precheck`](Self::precheck) found that the session
+    /// autocommits.
     pub(super) async fn prepare<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Self, bool), Skip> {
         let autocommits = self.precheck::<D, C>(conn).await?;
         Ok((self.resolve_database::<D, C>(conn).await?, autocommits))
     }
 
-    /// Skips the run without a lock, if the ledger is certain that it is not due. Otherwise returns whether the session
-    /// is known to have autocommit and no transaction.
+    /// Reads the ledger without acquiring the lock, and returns a [`Skip`] if the job is certainly not due. Otherwise
+    /// returns whether the session is known to have autocommit on and no open transaction.
     ///
-    /// Nothing may be read that is stale or not committed. So a transaction that raw SQL has begun is committed first.
-    /// MySQL has no variable that says whether there is one.
+    /// The read must not see stale or uncommitted rows, so any transaction that raw SQL has begun is committed first.
+    /// The `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
     async fn precheck<D: Driver<C>, C>(&self, conn: &mut C) -> Result<bool, Skip> {
         self.check()?;
         if !self.has_ledger() || !matches!(D::depth(conn), Ok(0)) {
             return Ok(false);
         }
         match commit_first::<D, C>(conn).await {
-            // The server may have rolled back instead, and the next commit would succeed.
+            // The server may have rolled back the application's transaction instead of committing it. Report the error
+            // now, because the next commit would succeed and hide the loss.
             Err(failed) if failed.number.is_some() => return Err(self.ledger_error(failed).into()),
-            // Any other failure comes again under the lock, and is reported then.
+            // A failure without an error number will occur again when we go on to use the lock, and is reported then.
             Err(_) => return Ok(false),
             Ok(()) => {}
         }
@@ -162,19 +173,23 @@ impl SingletonJob {
         {
             return Err(self.not_due(&snapshot, next));
         }
-        // This saves the wait for the job's lock, under which the key may be running.
+        // The key may be running on a machine that holds the job's lock for the whole run. Check for that now, so that
+        // we can report `Busy` without first waiting for the job's lock.
         if self.has_key_lock && self.wait.is_none() && snapshot.key.as_ref().is_some_and(|row| !row.has_ended()) {
             self.skip_if_running::<D, C>(conn).await?;
         }
         Ok(snapshot.autocommits())
     }
 
+    /// Returns whether a "not due" verdict that is based on `row` can be trusted, even though the row was read without
+    /// holding the lock.
     fn is_conclusive(&self, row: &Row) -> bool {
         let is_final = row.reader.reads_committed && row.has_ended() && !row.is_in_future();
         if self.needs_upgrade() || self.wait.is_some() {
             is_final || !row.is_for_key() && !self.depends_on_job_row()
         } else {
-            // With only the options of the first releases, a job is `Busy` whenever its lock is held.
+            // A job that uses only the options of the first releases reports `Busy` whenever its lock is held. So it
+            // may report `NotDue` here only if the lock was free.
             is_final && row.reader.saw_lock_free
         }
     }
@@ -184,7 +199,8 @@ impl SingletonJob {
         ledger::read::<D, C>(conn, &query).await.map(Snapshot::new).map_err(|failed| self.read_error(failed))
     }
 
-    /// Reads the rows for a run, which may need the upgraded table.
+    /// Reads the job's rows like [`snapshot`](Self::snapshot), but returns `OutdatedLedger` if the job's options need
+    /// columns that the table lacks.
     pub(super) async fn snapshot_for_run<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Snapshot, JobError> {
         let snapshot = self.snapshot::<D, C>(conn).await?;
         if self.needs_upgrade() && !snapshot.rows().all(Row::is_upgraded) {
@@ -193,6 +209,8 @@ impl SingletonJob {
         Ok(snapshot)
     }
 
+    /// Returns the two rows that decide whether the job is due: the last run for its period or interval, and the last
+    /// run for its key.
     fn deciding_rows<'a>(&self, snapshot: &'a Snapshot) -> [Option<&'a Row>; 2] {
         let last = if self.policy.period.is_some() { snapshot.last_period() } else { snapshot.job.as_ref() };
         [last, snapshot.key.as_ref()]
@@ -203,7 +221,8 @@ impl SingletonJob {
         snapshot.reader().map_or(Verdict::Due, |reader| self.policy.verdict(reader.now.0, last, last_for_key))
     }
 
-    /// Explains a job that is not due. Its last run must not be running.
+    /// Returns the [`Skip`] for a job that is not due. If the job was given up, this also logs `GivenUp`, or returns
+    /// that error with `fail_if_given_up`. The caller must have ruled out that the last run is still running.
     pub(super) fn not_due(&self, snapshot: &Snapshot, next: Option<SystemTime>) -> Skip {
         if let Some(past) =
             self.relevant_row(snapshot).and_then(Row::past_run).filter(|&past| self.policy.gives_up(past))
@@ -218,6 +237,7 @@ impl SingletonJob {
         Skip::NotDue(next)
     }
 
+    /// Returns [`Skip::Busy`] if the job's last run is still running.
     pub(super) async fn skip_if_running<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(), Skip> {
         let holder = match self.last_run::<D, C>(conn).await? {
             Some(run) if run.state == JobState::Running => {
@@ -229,7 +249,10 @@ impl SingletonJob {
         holder.map_or(Ok(()), |holder| Err(Skip::Busy(Some(holder.into()))))
     }
 
-    /// Explains a lock that was not acquired.
+    /// Converts the error of a failed attempt to acquire a lock into a [`Skip`].
+    ///
+    /// A timeout normally means `Busy`. But the job's lock may be held for a different key. So for a key with
+    /// `wait_for_lock` or `lock_per_key`, the ledger decides between `Busy`, `NotDue` and `OtherKeyRunning`.
     pub(super) async fn not_acquired<D: Driver<C>, C>(&self, conn: &mut C, error: NamedLockError) -> Skip {
         let NamedLockError::Timeout { name, holder, .. } = error else { return JobError::from(error).into() };
         let distinguishes_keys = name == self.job_lock() && (self.wait.is_some() || self.has_key_lock);
@@ -243,7 +266,7 @@ impl SingletonJob {
             .unwrap_or(JobError::OtherKeyRunning { job: self.name().clone(), key, holder }.into())
     }
 
-    /// Returns the watch of a run that is kept alive, and the time between its pings.
+    /// Creates the [`Watch`] for `run_kept_alive`, and returns it together with the time between two pings.
     pub(super) async fn create_watch<D: Driver<C>, C>(&self, conn: &mut C) -> Result<(Watch, Duration), JobError> {
         let start = Instant::now();
         let broken = |source| NamedLockError::Broken { name: self.lock_name(), source };
@@ -251,8 +274,10 @@ impl SingletonJob {
         Ok((Watch::new(start, limit, format!("job `{}`", self.name())), MAX_PING_INTERVAL.min(limit / 3)))
     }
 
-    /// Records how the closure ended. It ran in a section of its own, which has rolled back what it left open, and
-    /// knows of a lost lock.
+    /// Records the closure's success or failure in the ledger, and returns the outcome of the run.
+    ///
+    /// `section` is the result of the nested section in which the closure ran. That section has already rolled back any
+    /// transaction that the closure left open, and has an error if the lock was lost.
     pub(super) async fn finish_run<D, C, T, E>(
         &self,
         conn: &mut C,
@@ -275,7 +300,8 @@ impl SingletonJob {
         }
     }
 
-    /// Records a failure, while an error or a panic is on its way to the caller.
+    /// Records in the ledger that the run failed. If the write fails, its error is only logged, because the caller is
+    /// about to return the run's own error or resume its panic.
     pub(super) async fn record_failure<D: Driver<C>, C>(&self, conn: &mut C, started: &Started, text: String) {
         let recorded = self.record_end::<D, C>(conn, started, Some(ledger::storable_error(&text))).await;
         if let Err(error) = &recorded {
@@ -293,8 +319,8 @@ impl SingletonJob {
         started: &Started,
         error: Option<&str>,
     ) -> QueryResult<()> {
-        // Other keys change the job's row meanwhile. Writing it in the closure's transaction could make the server roll
-        // that back.
+        // With `lock_per_key`, other keys update the job row concurrently. A conflict on that row could make the server
+        // roll back the closure's transaction, so the job row is updated separately below.
         let rows = Rows { with_job_row: started.is_in_job_row && !self.has_key_lock, ..self.rows() };
         let end = sql::end(rows, error, started.is_upgraded);
         match error {
@@ -309,27 +335,29 @@ impl SingletonJob {
         Ok(())
     }
 
-    /// Returns the outcome for the caller, once the lock is released, or is known to be lost.
+    /// Returns the outcome for the caller, after the lock has been released or found to be lost.
     pub(super) fn final_outcome<T, E: From<JobError>>(
         &self,
         section: Section<Result<JobOutcome<T>, E>>,
     ) -> Result<JobOutcome<T>, E> {
-        // With a ledger, the lock was still held when the closure had ended. A later loss can't matter to it.
+        // A job with a ledger has already checked its lock when the closure ended. A loss after that point can't have
+        // affected the closure, so it is ignored.
         if self.has_ledger() { section.value } else { self.closure_result(section) }
     }
 
-    /// Returns the result of the closure, or the loss of its lock. A loss names the idle limit if that may have caused
-    /// it.
+    /// Returns the closure's result, or the section's error (such as `Lost`) if the closure itself succeeded. If the
+    /// idle limit may have caused the loss of the lock, the limit is added to the `Lost` error.
     fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
         let Some(mut error) = section.error else { return section.value };
-        // The server counts from the last statement, which came before the closure. So the limit is not compared
-        // exactly.
+        // The server measures idle time from the last statement, which was sent before the closure started. The limit
+        // can therefore expire in a shorter section, so compare with half of the limit.
         if let NamedLockError::Lost { idle_limit, source: Some(_), .. } = &mut error
             && !self.is_kept_alive
             && self.lock.idle_limit.is_some_and(|limit| section.held >= limit / 2)
         {
             *idle_limit = self.lock.idle_limit;
-            // The closure's own error takes precedence, and only says that the connection is gone.
+            // The caller gets the closure's own error, which only shows that the connection is gone. Log the loss, so
+            // that the idle limit is reported as a possible cause.
             if section.value.is_err() {
                 warn!(target: TARGET, "job `{}`: {error}", self.name());
             }
@@ -355,15 +383,18 @@ impl SingletonJob {
         JobError::Ledger { job: self.name().clone(), is_transient: failed.is_transient(), source: failed.error }
     }
 
-    /// For a statement that needs no table, and so fails only with its connection.
+    /// Converts the error of a statement that uses no table. Such a statement fails only if its connection does, so the
+    /// error counts as transient.
     pub(super) fn connection_error(&self, error: Error) -> JobError {
         self.ledger_error(Failed { number: None, error })
     }
 }
 
-/// Returns the error's text. In the alternate form, `anyhow` and similar crates include the causes.
+/// Formats the closure's error for the ledger. Uses the alternate form (`{:#}`), in which `anyhow` and similar crates
+/// include the causes.
 ///
-/// An error whose text can't be formatted is still a failure.
+/// The run must be recorded as failed even if the error's `Display` implementation fails or panics, so both cases
+/// produce a placeholder text.
 fn error_text(error: &impl Display) -> String {
     let mut text = String::new();
     match catch_unwind(AssertUnwindSafe(|| write!(text, "{error:#}"))) {

@@ -1,6 +1,8 @@
-//! A row of the ledger, and what it means.
+//! Interprets one row of the ledger.
 //!
-//! Older releases write only the first columns. The others describe the last run only if `tracked_run` equals `runs`.
+//! Older releases write only the original columns, and leave the columns in [`Tracked`] unchanged. Those newer columns
+//! therefore describe the last run only if `tracked_run` equals `runs`. A run that did not update them is called
+//! *untracked*.
 
 use std::time::SystemTime;
 
@@ -50,12 +52,12 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// Only in a job's row that a key of an older release has overwritten: the runs of such keys since the start in
-    /// the period row.
+    /// The total number of runs of the keys that an older release has started since the run in the period row. It is
+    /// set only in a job row that such a key has overwritten.
     pub(super) old_key_runs: Option<u64>,
 }
 
-/// The columns that the upgrade adds. All are `None` in a table without them.
+/// The columns that the ledger's upgrade adds. All fields are `None` if the table is not upgraded.
 #[derive(Debug, Queryable)]
 pub(super) struct Tracked {
     run: Option<u64>,
@@ -66,13 +68,16 @@ pub(super) struct Tracked {
     waived_run: Option<u64>,
 }
 
-/// The session that read the row, at that moment.
+/// The state of the session that read the row, at the time of the query.
 #[derive(Debug, Queryable)]
 pub(super) struct Reader {
     pub(super) now: ServerTime,
     connection_id: u64,
     pub(super) autocommits: bool,
+    /// Whether the isolation level is stricter than `READ UNCOMMITTED`.
     pub(super) reads_committed: bool,
+    /// Whether the lock with the job's name was free. Only `sql::snapshot` checks this, and other queries return
+    /// `false`.
     pub(super) saw_lock_free: bool,
 }
 
@@ -97,7 +102,8 @@ impl Row {
         RunFlags::decode(self.tracked.waived_run?, self.runs)
     }
 
-    /// Applies to the period row a `make_due` since its run. Every release records that in the job's row.
+    /// Marks this period row as waived if `make_due` was called since its run started. That is detected in the job row
+    /// `job`, because the job row is where every release records `make_due`.
     pub(super) fn inherit_waiver(&mut self, job: &Self) {
         if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
             self.tracked.waived_run = Some(self.runs);
@@ -108,7 +114,7 @@ impl Row {
         self.is_for_key().then(|| text(&self.key))
     }
 
-    /// Whether the session that read it has written it.
+    /// Returns whether the row's run was started by the same session that read the row.
     pub(super) fn is_from_this_session(&self) -> bool {
         ConnectionId::from_column(self.reader.connection_id) == self.connection_id
     }
@@ -117,6 +123,7 @@ impl Row {
         self.ended.is_some()
     }
 
+    /// Returns whether the run seems to start in the future, which means that the server's clock was set back.
     pub(super) fn is_in_future(&self) -> bool {
         self.counts_from > self.reader.now
     }
@@ -125,17 +132,21 @@ impl Row {
         self.tracked.run.is_some()
     }
 
+    /// Returns the number of latest runs that did not update the [`Tracked`] columns.
     fn untracked_runs(&self) -> u64 {
         self.runs.saturating_sub(self.tracked.run.unwrap_or(0))
     }
 
-    /// Returns the lock of a run that has not ended. `None` stands for the job's name.
+    /// Returns the lock that the row stores for its unfinished run. If none is stored, the run's lock has the job's
+    /// name.
     pub(super) fn lock(&self) -> Option<LockName> {
         let name = self.tracked.key_lock.as_ref().filter(|_| self.untracked_runs() == 0)?;
         LockName::new(text(name)).ok()
     }
 
-    /// Returns the new values of `succeeded_at` and `failures`, where they miss an untracked run or `abandoned` runs.
+    /// Returns corrected values for the columns `succeeded_at` and `failures`. The stored values don't include the
+    /// result of an untracked run, or the given number of `abandoned` runs. `None` means that the column needs no
+    /// correction.
     pub(super) fn corrections(&self, abandoned: u64) -> (Option<SystemTime>, Option<u64>) {
         let untracked_end = self.ended.filter(|_| self.untracked_runs() > 0);
         if let (Some(ended), None) = (untracked_end, &self.error) {
@@ -145,7 +156,8 @@ impl Row {
         (None, (missed > 0).then(|| self.tracked.failures.unwrap_or(0).saturating_add(missed)))
     }
 
-    /// Returns the run, which must not be running, or `None` if the job was made due after its start.
+    /// Returns the row's run for the decision whether the job is due, or `None` if `make_due` was called after the run
+    /// started. A run without an end is treated as abandoned, so the caller must rule out that it is still running.
     pub(super) fn past_run(&self) -> Option<PastRun> {
         let end = match (self.ended, &self.error) {
             (None, _) => RunEnd::Abandoned,
@@ -153,7 +165,8 @@ impl Row {
             (Some(_), Some(_)) => RunEnd::Failed,
         };
         let attempt = match self.untracked_runs() {
-            // Nothing tells how many of them belong to this period or interval.
+            // The ledger doesn't show how many of the untracked runs belong to the current period or interval, so count
+            // only the last one.
             1.. if !self.is_for_key() => 1,
             untracked => self.tracked.attempt.unwrap_or(0).saturating_add(untracked),
         };
@@ -163,7 +176,8 @@ impl Row {
         (self.tracked.waived_run != Some(self.runs)).then_some(past)
     }
 
-    /// `holds_lock` says whether the run's session holds its lock.
+    /// Converts the row to a [`JobStatus`]. `holds_lock` is whether the run's session still holds its lock, which
+    /// distinguishes a running job from an abandoned one.
     pub(super) fn status(&self, holds_lock: bool) -> JobStatus {
         let state = match (self.ended, &self.error) {
             (Some(ended), None) => JobState::Succeeded { ended: ended.0 },
@@ -191,7 +205,8 @@ impl Row {
     }
 }
 
-/// What was written by hand may not be UTF-8.
+/// Decodes text from the ledger. The conversion is lossy, because a row that was written by hand may not be valid
+/// UTF-8.
 pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -9,10 +9,11 @@ use diesel::{
 
 use crate::statement::backend::NamedLockBackend;
 
-/// Microseconds since 1970. With libmariadb, Diesel before 2.3.2 can't read a `DATETIME`.
+/// The SQL type in which queries return times, as microseconds since 1970. They don't return a `DATETIME`, because
+/// Diesel before 2.3.2 can't read that type with libmariadb.
 pub(super) type Micros = BigInt;
 
-/// An instant by the server's clock, which the ledger keeps in UTC.
+/// A point in time according to the server's clock. The ledger stores such times in UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, FromSqlRow)]
 pub(crate) struct ServerTime(pub(crate) SystemTime);
 

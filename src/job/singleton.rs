@@ -1,4 +1,4 @@
-//! The description of a job.
+//! The type [`SingletonJob`], its options, and the names of its locks.
 
 use std::time::Duration;
 
@@ -8,13 +8,16 @@ use super::{
 };
 use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 
-/// A job that one of several machines runs: once in each period, once for a key, at most once in an interval, or just
-/// not twice at the same time.
+/// A job that runs on only one of several machines.
 ///
-/// Any thread can run it on any connection. Cheap to clone. A lock alone is not enough: if the cron of three machines
-/// fires within two seconds and the job takes 100 ms, each machine gets the lock in turn, and the job runs three times.
-/// So [`once_per`](Self::once_per), [`once_for`](Self::once_for) and [`at_most_every`](Self::at_most_every) keep a
-/// *ledger*, a table of the runs:
+/// You can limit the job to one run in each period, one run for each key, or at most one run in an interval. Without
+/// such a limit, the only guarantee is that two runs don't overlap. A `SingletonJob` is cheap to clone, and any thread
+/// can run it on any connection.
+///
+/// A lock alone does not prevent repeated runs. Suppose that cron starts a job on three machines within two seconds,
+/// and the job takes 100 ms. Each machine then acquires the lock in turn, and the job runs three times. To prevent
+/// that, [`once_per`](Self::once_per), [`once_for`](Self::once_for) and [`at_most_every`](Self::at_most_every) record
+/// the runs in a table, called the *ledger*:
 ///
 /// ```text
 /// machine 1   lock ─ due? yes ─ write the start ─ work ─ write the end ─ release       Ran
@@ -48,57 +51,64 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 /// # The ledger
 ///
 /// The ledger is the table `named_lock_ledger` in the connection's default database. This crate's migrations create and
-/// upgrade it: see [the guide](crate::docs::jobs). A job with none of these three options needs no table.
+/// upgrade it, as [the guide](crate::docs::jobs) describes. A job needs the table only if it uses `once_per`,
+/// `once_for` or `at_most_every`.
 ///
-/// The table has one row for each job, for its last run, one for its periods, and one for each of its keys. Names and
-/// keys are kept as bytes: `Report` and `report` are two jobs, although they are one lock on MySQL. The account needs
-/// `SELECT`, `INSERT` and `UPDATE`. Only [`remove_keys_older_than`](Self::remove_keys_older_than) removes rows.
+/// For each job, the ledger has one row for the job's last run, one row for its periods, and one row for each of its
+/// keys. The database account needs the `SELECT`, `INSERT` and `UPDATE` privileges on the table. Only
+/// [`remove_keys_older_than`](Self::remove_keys_older_than) removes rows.
+///
+/// Job names and keys are stored as bytes. `Report` and `report` are therefore two different jobs, although MySQL
+/// treats the two names as the same lock.
 ///
 /// # Clocks
 ///
-/// All times are the server's, in UTC, in microseconds. Clocks and time zones of machines and sessions don't matter.
+/// All times come from the database server's clock, in UTC and with microsecond precision. The clocks and time zones of
+/// your machines and sessions don't matter.
 ///
-/// If the server's clock was set back, the last run may seem to start in the future. Then a whole interval must pass
-/// from the moment when an attempt first sees that. If the clock is put right before that interval is over, the
-/// interval counts from the run's start. So there are never two runs in one interval, and a clock that was years ahead
-/// delays a job by an interval or two, not by years. If the clock jumps ahead, an interval ends early. Nothing can
-/// detect that.
+/// If the server's clock is set back, the last run may seem to have started in the future. The job is then due one
+/// whole interval after the first call that notices this. If the clock is corrected before that interval is over, the
+/// interval counts from the run's start again. As a result, there are never two runs in one interval, and a clock that
+/// was years ahead delays a job by an interval or two, not by years.
 ///
-/// A clock that is set back into the previous period repeats no period. If it is set back further, runs resume with its
-/// next period.
+/// If the server's clock jumps ahead, the current interval ends early. The job can't detect such a jump.
+///
+/// For a job with periods, setting the clock back into the previous period does not repeat any period. If the clock is
+/// set back further, the job resumes with the next period that begins according to the new time.
 ///
 /// # What it does not promise
 ///
-/// * **Exactly once.** A run that fails or is killed has done a part of its work, and by default the job is due again
-///   at once. [`no_retry_after_failure`](Self::no_retry_after_failure) and
-///   [`retry_abandoned_after`](Self::retry_abandoned_after) change that.
-/// * **Exclusive after its session is gone.** The lock dies with the session. A closure that continues then counts as
-///   abandoned, and another machine may start the job. The first machine learns that at the end, by
-///   [`NamedLockError::Lost`].
-/// * **One configuration for one name.** If machines run a job with different options, each machine applies its own
-///   options.
-/// * **Several databases.** The lock belongs to the server, the ledger to the database. If two applications have a job
-///   of the same name in two databases, one is [`Busy`](super::JobOutcome::Busy) while the other runs.
-///   [`per_database`](Self::per_database) separates them.
-/// * **An unchanged session.** The ledger's entries are committed, whatever the session is set to. So a job with a
-///   ledger ends transactions that Diesel does not know: see below.
+/// * **A job does not run exactly once.** A run that fails or is killed has done a part of its work, and by default the
+///   job is immediately due again. You can change that with [`no_retry_after_failure`](Self::no_retry_after_failure)
+///   and [`retry_abandoned_after`](Self::retry_abandoned_after).
+/// * **A run is not exclusive after its session has ended.** The server releases the lock when the session ends. Even
+///   if the closure continues, the run counts as abandoned, and another machine may start the job. The first machine
+///   finds out at the end of its run, when it gets [`NamedLockError::Lost`].
+/// * **Options are not shared between machines.** If machines run the same job with different options, each machine
+///   applies its own options.
+/// * **Jobs in different databases are not independent.** Each database has its own ledger, but a lock belongs to the
+///   whole server. If two applications with different databases use the same job name, one job is
+///   [`Busy`](super::JobOutcome::Busy) while the other runs. Use [`per_database`](Self::per_database) to separate them.
+/// * **A job may end the session's transaction.** Writes to the ledger are always committed, regardless of the
+///   session's settings. A job with a ledger therefore ends any transaction that Diesel does not know about, as the
+///   next section explains.
 ///
 /// # Transactions by raw SQL, and sessions without autocommit
 ///
-/// A transaction that raw SQL has begun (`batch_execute("BEGIN")`, or any statement after `SET autocommit = 0`) is
-/// invisible to Diesel. The ledger's entries must not become part of it. So a job with a ledger:
+/// Diesel does not know about a transaction that raw SQL has begun, such as `batch_execute("BEGIN")` or any statement
+/// after `SET autocommit = 0`. Writes to the ledger must not become part of such a transaction, so a job with a ledger:
 ///
-/// * **commits** what is uncommitted when [`run`](Self::run) is called,
-/// * **commits** what the closure leaves uncommitted, if it returns `Ok`, together with the end of the run: both or
-///   neither,
-/// * **rolls back** what the closure leaves uncommitted, if it returns an error or panics.
+/// * **commits** any uncommitted changes when [`run`](Self::run) is called,
+/// * **commits** the closure's uncommitted changes if the closure returns `Ok`, atomically with the record of the run's
+///   end,
+/// * **rolls back** the closure's uncommitted changes if the closure returns an error or panics.
 ///
-/// If `KILL QUERY` interrupts the first of these commits, what was uncommitted may be rolled back without an error, if
-/// that commit waited for a backup. So commit before the call.
+/// Commit your own changes before you call `run`. If the commit at the beginning of `run` has to wait for a backup and
+/// `KILL QUERY` interrupts it, the server may roll back your changes without reporting an error.
 ///
-/// A transaction that the closure has begun by Diesel and leaves open is rolled back, and the run returns
-/// [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test transaction, nothing is
-/// committed.
+/// If the closure begins a transaction through Diesel and leaves it open, the transaction is rolled back and the run
+/// returns [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen). Inside Diesel's test transaction, a job
+/// commits nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[must_use = "a `SingletonJob` does nothing until it is run"]
 pub struct SingletonJob {
@@ -111,8 +121,11 @@ pub struct SingletonJob {
     pub(super) fails_if_given_up: bool,
     #[cfg(feature = "cli")]
     pub(super) second_lock: Option<NamedLock>,
-    /// This field and the next one are set only in the copy that a run makes.
+    /// The case-folded name of the connection's database, for a job with `per_database`. It is set only in the copy of
+    /// the job that `resolve_database` returns.
     pub(super) database: Option<String>,
+    /// Whether the session is pinged during the run. It is set only in the copy of the job that `run_kept_alive`
+    /// makes.
     pub(super) is_kept_alive: bool,
 }
 
@@ -120,13 +133,16 @@ impl SingletonJob {
     /// The maximum length of a key, in bytes of UTF-8.
     pub const MAX_KEY_BYTES: usize = MAX_KEY_BYTES;
 
-    /// The longest interval: 1000 years. With it, the time of the next run still fits a `DATETIME` of the ledger.
+    /// The longest allowed interval, 1000 years. The limit ensures that the time of the next run fits into a `DATETIME`
+    /// column of the ledger.
     pub const MAX_INTERVAL: Duration = Duration::from_secs(1000 * 31_556_952);
 
-    /// Creates a job whose lock has the same name. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
+    /// Creates a job called `name`, which is also the name of the job's lock. `name` can be a `&str`, `String`,
+    /// [`LockName`] or `&LockName`.
     ///
-    /// Without [`once_per`](Self::once_per), [`once_for`](Self::once_for) and [`at_most_every`](Self::at_most_every),
-    /// the job is skipped while it runs elsewhere, and runs otherwise. Then it needs no table, and nothing is recorded.
+    /// By default, the job is skipped while it is running elsewhere, and runs in all other cases. It needs no table and
+    /// records nothing, unless you add [`once_per`](Self::once_per), [`once_for`](Self::once_for) or
+    /// [`at_most_every`](Self::at_most_every).
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -159,51 +175,52 @@ impl SingletonJob {
         })
     }
 
-    /// Limits the job to one successful run in each fixed `period`, however often and however late in the period it is
-    /// called.
+    /// Limits the job to one successful run in each fixed `period`, no matter how often or how late in the period you
+    /// call it.
     ///
-    /// Periods follow the server's clock in UTC, from 1 January 1970 plus the [`offset`](Self::offset). A run counts
-    /// for the period in which it starts. A period without a call is not made up for.
+    /// Periods follow the server's clock in UTC, and are counted from 1 January 1970 plus the [`offset`](Self::offset).
+    /// A run counts for the period in which it starts. If nobody calls the job during a period, that period is skipped
+    /// and is not run later.
     ///
-    /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** An hourly job's run also
-    /// counts for a daily job of the same name, which may then never run.
+    /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** If an hourly job and a
+    /// daily job share a name, each hourly run also counts for the daily job, which may then never run.
     ///
-    /// A timer may fire early by a tenth of the period, up to 10 seconds: such a call holds the lock and waits until
-    /// the server's clock reaches the coming period. No closure starts before its period. [The
-    /// guide](crate::docs::jobs#periods) covers summer time, the first deployment, and backfills by keys of the same
-    /// name.
+    /// Your timer may fire early by up to a tenth of the period, but by no more than 10 seconds. Such a call holds the
+    /// lock and waits until the next period begins on the server's clock, so the closure never starts before its
+    /// period. [The guide](crate::docs::jobs#periods) covers summer time, the first deployment, and how to make up for
+    /// a missed period by running a key.
     ///
-    /// Must be whole milliseconds, from 1 ms to [`MAX_INTERVAL`](Self::MAX_INTERVAL). Excludes `once_for` and
-    /// `at_most_every`.
+    /// `period` must be a whole number of milliseconds, from 1 ms to [`MAX_INTERVAL`](Self::MAX_INTERVAL). This option
+    /// can't be combined with `once_for` or `at_most_every`.
     pub fn once_per(mut self, period: Duration) -> Self {
         self.policy.period = Some(period);
         self
     }
 
-    /// Shifts the start of each [period](Self::once_per). With 2 hours, days begin at 02:00 UTC. With 4 days, weeks
-    /// begin on Monday instead of Thursday.
+    /// Shifts the start of each [period](Self::once_per). For example, an offset of 2 hours makes daily periods begin
+    /// at 02:00 UTC, and an offset of 4 days makes weekly periods begin on Monday instead of Thursday.
     ///
-    /// After a change, the last run counts for the new period that overlaps most with its own. So the next run moves by
-    /// half a period at most.
+    /// If you change the offset of an existing job, its last run counts for the new period that overlaps most with the
+    /// period that it ran for. The next run therefore moves by at most half a period.
     ///
     /// Defaults to zero.
     ///
-    /// Must be whole milliseconds, and less than the period.
+    /// `offset` must be a whole number of milliseconds, and less than the period.
     pub fn offset(mut self, offset: Duration) -> Self {
         self.policy.offset = Some(offset);
         self
     }
 
-    /// Limits the job to one run in each `interval`, counted from start to start, for all [keys](Self::once_for)
-    /// together.
+    /// Limits the job to one run in each `interval`, measured from the start of one run to the start of the next. The
+    /// limit applies to all [keys](Self::once_for) of the job together.
     ///
     /// This is a rate limit: a late run delays all later ones. For "once a day", use [`once_per`](Self::once_per).
     ///
     /// **[Each schedule needs its own name](crate::docs::jobs#one-name-for-each-schedule).** If two jobs share a name,
     /// the runs of each count for both, so the job with the longer interval may never be due.
     ///
-    /// Must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise [`run`](Self::run) returns
-    /// an error, before any I/O.
+    /// `interval` must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise
+    /// [`run`](Self::run) returns an error before any I/O.
     pub fn at_most_every(mut self, interval: Duration) -> Self {
         self.policy.interval = Some(interval);
         self
@@ -211,13 +228,15 @@ impl SingletonJob {
 
     /// Limits the job to one successful run for this key, such as a date or the number of an order.
     ///
-    /// All keys of a job share its lock: while the job runs for one key, it is [`Busy`](super::JobOutcome::Busy) for
-    /// the others, **which nobody may be running**. Add [`lock_per_key`](Self::lock_per_key) or
-    /// [`wait_for_lock`](Self::wait_for_lock), unless you call it again later. Together with
-    /// [`at_most_every`](Self::at_most_every), both must allow a run.
+    /// All keys of a job share one lock. While the job runs for one key, a call for any other key returns
+    /// [`Busy`](super::JobOutcome::Busy), **even if nobody is running that other key**. Unless you will call the job
+    /// again later, add [`lock_per_key`](Self::lock_per_key) or [`wait_for_lock`](Self::wait_for_lock).
     ///
-    /// A key has 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes. Otherwise [`run`](Self::run) returns an error,
-    /// before any I/O.
+    /// If the job also has [`at_most_every`](Self::at_most_every), it runs only when both the key and the interval
+    /// allow a run.
+    ///
+    /// The key must be 1 to [`MAX_KEY_BYTES`](Self::MAX_KEY_BYTES) bytes long. Otherwise [`run`](Self::run) returns an
+    /// error before any I/O.
     ///
     /// ```
     /// # use diesel_named_lock::job::{JobError, SingletonJob};
@@ -229,41 +248,48 @@ impl SingletonJob {
         self
     }
 
-    /// Gives each [key](Self::once_for) a lock of its own, so that keys run in parallel and
-    /// [`Busy`](super::JobOutcome::Busy) is about this key.
+    /// Gives each [key](Self::once_for) its own lock. Different keys can then run in parallel, and
+    /// [`Busy`](super::JobOutcome::Busy) refers to the key that you asked for.
     ///
-    /// A run also holds the job's lock for the moment in which it records its start. So no key runs twice while only
-    /// some machines have this option. If one of the others keeps that lock for 10 seconds, or for a longer
-    /// [`wait_for_lock`](Self::wait_for_lock), the result is [`JobError::OtherKeyRunning`]. For machines with an older
-    /// release, see [Upgrading](crate::docs::upgrading).
+    /// A run still holds the job's shared lock briefly, while it records its start. This prevents a key from running
+    /// twice when only some machines use `lock_per_key`. A machine without the option holds the shared lock for its
+    /// whole run. If a call can't acquire the shared lock within 10 seconds, or within the timeout of
+    /// [`wait_for_lock`](Self::wait_for_lock) if that is longer, it returns [`JobError::OtherKeyRunning`]. For machines
+    /// with an older release, see [Upgrading](crate::docs::upgrading).
     ///
-    /// A host that vanishes in that moment holds up all keys for its [`idle_limit`](Self::idle_limit).
+    /// If a host vanishes while it records the start of a key, no other key can start until that host's
+    /// [`idle_limit`](Self::idle_limit) has expired.
     ///
-    /// Excludes `at_most_every`.
+    /// This option can't be combined with `at_most_every`.
     pub fn lock_per_key(mut self) -> Self {
         self.has_key_lock = true;
         self
     }
 
-    /// Makes the job's locks belong to the connection's database, as its ledger does. The same job in another database
-    /// of the server, such as that of staging, is then no reason for [`Busy`](super::JobOutcome::Busy).
+    /// Gives the job separate locks in each database, just as each database has a separate ledger. A job of the same
+    /// name in another database on the server, such as your staging database, then no longer makes this job
+    /// [`Busy`](super::JobOutcome::Busy).
     ///
-    /// Defaults to off: the lock has the job's name, and belongs to the whole server.
+    /// By default, the lock has the job's name and belongs to the whole server.
     ///
-    /// **Machines with and without this option use different locks.** [The guide](crate::docs::jobs#several-databases)
-    /// says how to switch. Databases whose names differ only in letter case share their locks. A call that takes the
-    /// lock first queries the name of the database, and returns [`JobError::NoLedger`] if there is none.
+    /// **Machines with and without `per_database` use different locks.** [The
+    /// guide](crate::docs::jobs#several-databases) explains how to switch.
+    ///
+    /// Databases whose names differ only in letter case share their locks. Before a call acquires the lock, it queries
+    /// the name of the connection's database. It returns [`JobError::NoLedger`] if no database is selected.
     pub fn per_database(mut self) -> Self {
         self.is_per_database = true;
         self
     }
 
-    /// Waits up to `timeout` for the lock, and then runs the job if it is still due. `Duration::MAX` waits for ever.
+    /// Makes a call wait up to `timeout` for the lock, and then run the job if it is still due. `Duration::MAX` waits
+    /// forever.
     ///
-    /// Defaults to no wait.
+    /// By default, a call does not wait.
     ///
-    /// After the timeout, which may be zero, a job with a key is [`Busy`](super::JobOutcome::Busy) only if this key is
-    /// running. If the key is still to be done, the result is [`JobError::OtherKeyRunning`].
+    /// For a job with a key, this option also changes the result when the lock is not acquired in time, even if
+    /// `timeout` is zero. The call returns [`Busy`](super::JobOutcome::Busy) only if the same key is running elsewhere.
+    /// If the key still has to be run, the call returns [`JobError::OtherKeyRunning`].
     pub fn wait_for_lock(mut self, timeout: Duration) -> Self {
         self.wait = Some(timeout);
         self
@@ -274,67 +300,70 @@ impl SingletonJob {
     ///
     /// Defaults to the session's `wait_timeout`, usually 8 hours.
     ///
-    /// **A closure that leaves its connection idle for that long loses the lock, too**, except in
-    /// [`run_kept_alive`](Self::run_kept_alive). Must be from 1 second to 365 days, as for [`NamedLock::idle_limit`].
+    /// **A closure that leaves its connection idle for longer than `limit` also loses the lock**, unless you use
+    /// [`run_kept_alive`](Self::run_kept_alive). As for [`NamedLock::idle_limit`], `limit` must be from 1 second to 365
+    /// days.
     pub fn idle_limit(mut self, limit: Duration) -> Self {
         self.lock = self.lock.idle_limit(limit);
         self
     }
 
-    /// Delays the retry of a failed run by `first`, and each further retry twice as long, up to `max`, for all machines
-    /// together.
+    /// Delays the retries of a failed run. The first delay is `first`, and it doubles with each further attempt, up to
+    /// `max`. The delay applies to all machines together.
     ///
     /// Defaults to no delay.
     ///
-    /// Nothing sleeps or retries by itself: the job is not due until then. The delay counts from the end of a failed
-    /// run, and from the start of an abandoned one. The next period is due in any case.
+    /// The job does not sleep or retry by itself. It is just not due until the delay is over. The delay counts from the
+    /// end of a failed run, or from the start of an abandoned run. It never postpones the next period.
     ///
-    /// Both times must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL), and `first` at most
-    /// `max`.
+    /// `first` and `max` must be greater than zero and at most [`MAX_INTERVAL`](Self::MAX_INTERVAL), and `first` must
+    /// not exceed `max`.
     pub fn retry_backoff(mut self, first: Duration, max: Duration) -> Self {
         self.policy.backoff = Some((first, max));
         self
     }
 
-    /// Limits the runs for one period, key or interval, for all machines together. The first run counts, and so do
-    /// abandoned ones.
+    /// Limits the number of attempts for one period, key or interval, counted across all machines. The first run counts
+    /// as an attempt, and so does an abandoned run. `attempts` must be at least 1.
     ///
     /// Defaults to no limit.
     ///
-    /// The next period starts afresh, and so does a job whose interval has passed since its last attempt. A key is
-    /// given up until [`make_due`](Self::make_due). Must be at least 1.
+    /// The count starts again with each new period. For a job with an interval, the count starts again once the
+    /// interval has passed since the last allowed attempt. A key that has used all of its attempts stays given up until
+    /// you call [`make_due`](Self::make_due).
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self
     }
 
-    /// Makes a call return [`JobError::GivenUp`] if its period, key or interval has had its last attempt without
-    /// success. That follows from [`max_attempts`](Self::max_attempts) or
+    /// Makes a call return [`JobError::GivenUp`] if its period, key or interval has used all of its attempts without
+    /// success. The attempts are limited by [`max_attempts`](Self::max_attempts) or
     /// [`no_retry_after_failure`](Self::no_retry_after_failure).
     ///
-    /// Defaults to off: the outcome is [`NotDue`](super::JobOutcome::NotDue), as after a success, and the error is
-    /// logged at `warn`.
+    /// By default, a call for a job that is given up returns [`NotDue`](super::JobOutcome::NotDue), as it does after a
+    /// success, and logs the `GivenUp` error at `warn` level.
     pub fn fail_if_given_up(mut self) -> Self {
         self.fails_if_given_up = true;
         self
     }
 
-    /// Sets when the job is due again after a run that never ended because its process or its session was killed.
-    /// `time` counts from that run's start. The next [period](Self::once_per) is due in any case.
+    /// Sets when the job is due again after an abandoned run, which is a run that never ended because its process or
+    /// its session was killed. `time` counts from the start of the abandoned run. It never postpones the next
+    /// [period](Self::once_per).
     ///
-    /// Defaults to zero: at once.
+    /// Defaults to zero, so the job is immediately due again.
     ///
-    /// Must be at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise [`run`](Self::run) returns an error, before any
-    /// I/O.
+    /// `time` must be at most [`MAX_INTERVAL`](Self::MAX_INTERVAL). Otherwise [`run`](Self::run) returns an error
+    /// before any I/O.
     pub fn retry_abandoned_after(mut self, time: Duration) -> Self {
         self.policy.abandoned_after = time;
         self
     }
 
-    /// Makes a failed run count like a successful one: the job is due when its period or interval is over, and never
-    /// again for the same key.
+    /// Makes a failed run count like a successful one. After a failure, the job is not due until its period or interval
+    /// is over, and it is never due again for the same key.
     ///
-    /// Defaults to off: after a failure, the job is due again at once, and runs when a machine next tries.
+    /// By default, the job is immediately due again after a failure, and runs the next time that a machine calls it.
     pub fn no_retry_after_failure(mut self) -> Self {
         self.policy.no_retry_after_failure = true;
         self
@@ -349,8 +378,8 @@ impl SingletonJob {
     /// Returns the name of the lock that is held during a run: the job's name, or a hashed name with
     /// [`lock_per_key`](Self::lock_per_key).
     ///
-    /// It ignores [`per_database`](Self::per_database), which needs a connection: see
-    /// [`lock_name_on`](Self::lock_name_on).
+    /// This method ignores [`per_database`](Self::per_database), because it has no connection on which to look up the
+    /// database. For a job with that option, use [`lock_name_on`](Self::lock_name_on).
     #[must_use]
     pub fn lock_name(&self) -> LockName {
         self.key_lock().unwrap_or_else(|| self.job_lock())
@@ -364,7 +393,8 @@ impl SingletonJob {
             .map_or_else(|| name.clone(), |database| LockName::hashed(&format!("{name}\0\0{database}")))
     }
 
-    /// No job's name contains NUL, so no two pairs of job and key give the same text.
+    /// Returns the key's own lock, if the job has `lock_per_key`. NUL separates the job from the key in the hashed
+    /// text. A job's name can't contain NUL, so different pairs of job and key never produce the same text.
     pub(super) fn key_lock(&self) -> Option<LockName> {
         self.key
             .as_ref()

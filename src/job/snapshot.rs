@@ -1,12 +1,16 @@
-//! The rows of one job, and which of them has its last period.
+//! Combines the ledger rows of one job, and determines which row describes the job's last period.
 //!
-//! Older releases keep a period in the job's row, and overwrite that row with each key. So a period's run is written
-//! twice: to the job's row, where they look for it, and to the *period row*, which they take for a key and leave alone.
-//! Keys of this release don't write the job's row if the job has periods.
+//! Older releases record a period in the job row, and overwrite that row whenever they run a key. This release
+//! therefore writes the run of a period to two rows. One is the job row, where older releases look for it. The other is
+//! the *period row*, which has a reserved key, so older releases treat it as an unrelated key and leave it alone.
+//!
+//! If a job has periods, this release does not write the runs of its keys to the job row, unless they use
+//! `at_most_every`.
 
 use super::row::{Reader, Row};
 use crate::name::LockName;
 
+/// The rows of one job that a single query returned. A field is `None` if its row does not exist or was not requested.
 #[derive(Default)]
 pub(super) struct Snapshot {
     pub(super) job: Option<Row>,
@@ -38,20 +42,23 @@ impl Snapshot {
         self.rows().next().map(|row| &row.reader)
     }
 
-    /// Whether the session is known to have autocommit. It is unknown if there is no row.
+    /// Returns whether the session is known to have autocommit on. The setting is read along with each row, so this
+    /// returns `false` if there are no rows.
     pub(super) fn autocommits(&self) -> bool {
         self.reader().is_some_and(|reader| reader.autocommits)
     }
 
-    /// Whether this release has run a period of the job.
+    /// Returns whether the job has a period that was recorded in this release's format. Periods that only older
+    /// releases have run are not detected here.
     pub(super) fn has_periods(&self) -> bool {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
 
-    /// Returns the last run that counts for a period.
+    /// Returns the row with the last run that counts for a period. That is the period row if only keys have run since
+    /// it was written, and otherwise the job row.
     ///
-    /// If older releases have run a period and then a key, the period's record is gone. The key stands in for it then,
-    /// as it does for them.
+    /// If an older release has run a period and then a key, the key has overwritten the only record of that period. The
+    /// key's run then counts for the period, as it does in the older release.
     pub(super) fn last_period(&self) -> Option<&Row> {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));
@@ -61,12 +68,14 @@ impl Snapshot {
         if only_keys_ran_since { self.period.as_ref() } else { Some(job) }
     }
 
-    /// Returns the run that stands for the job as a whole.
+    /// Returns the row that represents the job as a whole: its last period if it has periods, and otherwise its last
+    /// run for any key.
     pub(super) fn summary(&self) -> Option<&Row> {
         if self.has_periods() { self.last_period() } else { self.job.as_ref() }
     }
 
-    /// Returns the lock of a run that has not ended. The period row has no room for it.
+    /// Returns the lock that the unfinished run in `row` acquired. The period row uses its `key_lock` column for the
+    /// schedule, so the lock of a period is taken from the job row, if that row shows the same run.
     pub(super) fn lock_of(&self, row: &Row, job: &LockName) -> LockName {
         let job_row = self.job.as_ref().filter(|job| row.is_period_row() && job.is_same_run(row));
         job_row.unwrap_or(row).lock().unwrap_or_else(|| job.clone())

@@ -1,10 +1,11 @@
-//! The runs of jobs: the table `named_lock_ledger`, as this crate's migration makes it.
+//! The SQL statements for the ledger, which is the table `named_lock_ledger` that this crate's migrations create.
 //!
-//! Each run is written to one row or two: that of the job, whose key is empty, and that of its key or its periods.
+//! Each run is written to one or two rows: the job row, whose key is empty, and the row of the run's key or period. All
+//! times are in UTC, regardless of the session's time zone.
 //!
-//! Texts go as bytes both ways, as UTF-8: what is sent as a text, the server takes to be in the session's character
-//! set, and converts. The empty key is `x''`: a literal or parameter that is an empty string, MariaDB takes for NULL if
-//! the session's `sql_mode` has `EMPTY_STRING_IS_NULL`. All times are UTC, whatever the session's time zone is.
+//! Text is sent and received as UTF-8 bytes, because the server would interpret a string in the session's character set
+//! and convert it. The empty key is written as `x''`, because MariaDB treats an empty string literal or parameter as
+//! NULL if the session's `sql_mode` includes `EMPTY_STRING_IS_NULL`.
 
 use std::{
     marker::PhantomData,
@@ -44,7 +45,7 @@ enum Part {
     Number(u64),
 }
 
-/// Puts each of `values` in the place of a `?`.
+/// Builds a fragment from `template` by replacing each `?` with the next of `values`.
 fn sql<const N: usize>(template: &'static str, values: [Fragment; N]) -> Fragment {
     let mut values = values.into_iter();
     let mut parts = Vec::new();
@@ -63,7 +64,7 @@ fn bytes(value: impl AsRef<[u8]>) -> Fragment {
     Fragment(vec![Part::Bytes(value.as_ref().to_vec())], PhantomData)
 }
 
-/// A bare parameter inside `IF` would be a string.
+/// Binds a number. The cast is needed because the server would treat a bare parameter inside `IF` as a string.
 fn number(value: u64) -> Fragment {
     sql("CAST(? AS UNSIGNED)", [Fragment(vec![Part::Number(value)], PhantomData)])
 }
@@ -73,6 +74,7 @@ fn time(value: SystemTime) -> Fragment {
     sql("(? + INTERVAL ? MICROSECOND)", [raw(EPOCH), number(micros)])
 }
 
+/// Converts the `DATETIME` expression `time` to microseconds since 1970.
 fn micros(time: &'static str) -> Fragment {
     sql("TIMESTAMPDIFF(MICROSECOND, ?, ?)", [raw(EPOCH), raw(time)])
 }
@@ -110,7 +112,7 @@ impl<ST> Query for Fragment<ST> {
     type SqlType = ST;
 }
 
-/// Selects the row of a job, that of one of its keys, or both.
+/// Identifies the ledger rows that a statement applies to: the job row, the row of one key, or both.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rows<'a> {
     pub(super) job: &'a str,
@@ -128,18 +130,21 @@ impl Rows<'_> {
     }
 }
 
-/// The start of a run.
+/// The data that is written to the ledger when a run starts.
 pub(super) struct Start {
-    /// `None` stands for the time of the statement.
+    /// The start time of the run. If it is `None`, the server's time at the execution of the statement is used.
     pub(super) at: Option<SystemTime>,
     pub(super) host: String,
     pub(super) is_upgraded: bool,
-    /// For the row of the job, and for that of the key.
+    /// The values for the job row, followed by the values for the key row or period row.
     pub(super) values: [Values; 2],
 }
 
-/// These are values and not increments, so that the statement can be retried. `None` keeps the stored value, which the
-/// end of another key may be changing.
+/// The values that the start of a run writes to one row.
+///
+/// The counters are absolute values rather than increments, so that the statement can be retried safely. If `succeeded`
+/// or `failures` is `None`, the column keeps its stored value, because another key that is just ending may be updating
+/// it.
 #[derive(Clone)]
 pub(super) struct Values {
     pub(super) runs: u64,
@@ -150,7 +155,8 @@ pub(super) struct Values {
     pub(super) flags: RunFlags,
 }
 
-/// Each `SELECT` has a `LIMIT`, which overrides the session's `sql_select_limit`.
+/// Reads the server's current time. Like the other queries in this module, it has a `LIMIT` in order to override the
+/// session's `sql_select_limit`.
 pub(super) fn now() -> Fragment<Micros> {
     sql("SELECT ? LIMIT 1", [micros(NOW)]).returning()
 }
@@ -186,8 +192,8 @@ fn is_key() -> Fragment {
     sql("job_key NOT IN (x'', ?)", [bytes(PERIOD_KEY)])
 }
 
-/// Computes [`Row::old_key_runs`]. That reads all keys of a job, but only if it has periods and an older release has
-/// written its row.
+/// Builds the expression for [`Row::old_key_runs`]. Evaluating it reads all keys of a job, but the server does that
+/// only if the job has periods and its job row has no flags, as after a run of an older release.
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);
@@ -202,18 +208,20 @@ fn old_key_runs(has_periods: bool) -> Fragment {
     )
 }
 
-/// Finds out whether the run in a job's row is in no key's row. Among 1,000 keys or more it is assumed to be, so that a
-/// start stays quick.
+/// Queries whether the run in the job row `row` had no key, which is assumed if no key row shows the same run. To keep
+/// the start of a run fast, the query reads at most 1,000 keys, and returns false for a job with that many.
 pub(super) fn has_no_key(row: &Row) -> Fragment<Bool> {
     let select = "SELECT COUNT(*) < 1000 AND MAX(started_at = ? AND connection_id = ?) IS NOT TRUE \
          FROM (SELECT started_at, connection_id FROM named_lock_ledger WHERE job = ? AND ? LIMIT 1000) AS some_keys LIMIT 1";
     sql(select, [time(row.started.0), number(row.connection_id), bytes(row.job()), is_key()]).returning()
 }
 
-/// Reads both formats of the table: a natural join takes a column from its right side only if the left side lacks it.
+/// Builds a query for [`Row`]s that works whether or not the ledger is upgraded. The query joins the ledger with a row
+/// of NULLs for the newer columns. A natural join takes a column from its right side only if the left side lacks it.
 fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fragment<RowSqlType> {
-    // MariaDB has the name `transaction_isolation` since 11.1.1, and MySQL since 5.7.20. There, one of the two comments
-    // makes the old name a mere alias. Each server skips the other's comment (MariaDB manual, "Comment Syntax").
+    // The variable `tx_isolation` is called `transaction_isolation` since MariaDB 11.1.1 and MySQL 5.7.20. On those
+    // versions, one of the two executable comments inserts the new name, which turns the old name into a column alias.
+    // MySQL and MariaDB each skip the comment that is meant for the other (MariaDB manual, "Comment Syntax").
     let select = "SELECT job, job_key, runs, ?, CAST(error AS BINARY), CAST(host AS BINARY), \
          process_id, connection_id, tracked_run, attempt, ?, failures, key_lock, waived_run, \
          ?, CONNECTION_ID(), @@autocommit <> 0, \
@@ -225,6 +233,7 @@ fn select(is_lock_free: Fragment, old_key_runs: Fragment, rest: Fragment) -> Fra
     sql(select, [times, micros("succeeded_at"), micros(NOW), is_lock_free, old_key_runs, rest]).returning()
 }
 
+/// Records the start of a run in `rows`, and inserts the rows that don't exist yet.
 pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
     let [of_job, of_key] = start.values.each_ref().map(|values| start_columns(start, values));
     let names = list(of_job.iter().map(|(name, _)| raw(name)));
@@ -246,6 +255,8 @@ pub(super) fn start(rows: Rows<'_>, start: &Start) -> Fragment {
     )
 }
 
+/// Returns the columns that the start of a run writes, with their values. `None` keeps the stored value, or uses the
+/// default in a new row.
 fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fragment>)> {
     let at = start.at.map_or(raw(NOW), time);
     let mut columns = vec![
@@ -271,13 +282,14 @@ fn start_columns(start: &Start, values: &Values) -> Vec<(&'static str, Option<Fr
     columns
 }
 
-/// Ends this session's run. Matches no row if another session has started a run since.
+/// Records the end of this session's run. The statement matches no row if another session has started a run in the
+/// meantime.
 pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fragment {
     let unlock = sql("key_lock = IF(job_key = ?, key_lock, NULL)", [bytes(PERIOD_KEY)]);
     let tracked = match (is_upgraded, error) {
         (false, _) => raw(""),
         (true, None) => sql("succeeded_at = UTC_TIMESTAMP(6), failures = 0, ?, ", [unlock]),
-        // A retry of the statement must not count the failure again.
+        // Increment `failures` only while the run has no end, so that a retry does not count the failure twice.
         (true, Some(_)) => sql("failures = failures + (ended_at IS NULL), ?, ", [unlock]),
     };
     sql(
@@ -286,7 +298,8 @@ pub(super) fn end(rows: Rows<'_>, error: Option<&str>, is_upgraded: bool) -> Fra
     )
 }
 
-/// Counts the end of a run under `key_lock` in the row of its job. That row ends too, unless another key has started
+/// Records in the job row the result of a key that ran under the lock `key_lock`. The statement always updates the
+/// job's last success or failure count. It marks the run in the job row as ended only if no other key has started
 /// since.
 pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>) -> Fragment {
     let is_this_run = || sql("connection_id = CONNECTION_ID() AND key_lock = ?", [bytes(key_lock.as_str())]);
@@ -304,7 +317,8 @@ pub(super) fn end_in_job_row(job: &str, key_lock: &LockName, error: Option<&str>
     )
 }
 
-/// Lets runs that seem to start in the future, because the clock was set back, count from now on.
+/// Moves `counts_from` back to the current time if it lies in the future, which happens after the server's clock was
+/// set back. The job's interval then counts from now.
 pub(super) fn count_from_now(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET counts_from = LEAST(counts_from, UTC_TIMESTAMP(6)) WHERE ?", [rows.filter()])
 }
@@ -313,14 +327,15 @@ pub(super) fn make_due(rows: Rows<'_>) -> Fragment {
     sql("UPDATE named_lock_ledger SET waived_run = runs WHERE ?", [rows.filter()])
 }
 
-/// Reads the next 500 old keys without locking them, and whether each has ended.
+/// Reads up to 500 keys after `after_key` whose last run is older than `before`, and whether each run has ended. The
+/// query does not lock the rows.
 pub(super) fn old_keys(job: &str, before: SystemTime, after_key: Option<&[u8]>) -> Fragment<(Binary, Bool)> {
     let select = "SELECT job_key, ended_at IS NOT NULL FROM named_lock_ledger WHERE ? AND job_key > ? ORDER BY job_key LIMIT 500";
     sql(select, [is_old(job, before), after_key.map_or(raw("x''"), bytes)]).returning()
 }
 
-/// Checks the age again, because a key may have been started since it was read. A table scan would lock the rows of
-/// other jobs.
+/// Deletes the rows of `keys`. The statement checks their age again, because a key may have been started since it was
+/// read. It forces the primary index, because a table scan would lock the rows of other jobs.
 pub(super) fn remove_keys(job: &str, before: SystemTime, keys: &[Vec<u8>]) -> Fragment {
     sql(
         "DELETE named_lock_ledger FROM named_lock_ledger FORCE INDEX (PRIMARY) WHERE ? AND job_key IN (?)",

@@ -1,4 +1,4 @@
-//! Decides under the job's lock whether a run is due, and records its start.
+//! Decides whether a run is due and records its start, while the job's lock is held.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,24 +20,31 @@ use crate::{
     section::outcome::Section,
 };
 
-/// The longest pause in the wait for a period. It is well below the shortest idle limit.
+/// The longest pause between two queries while a call waits for its period to begin. It is well below the shortest idle
+/// limit, so the server does not close the waiting session.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// For this long, a run of an older release that no key's row repeats is taken for a period's. It may also be that of a
-/// removed key.
+/// How long a run without a key, recorded by an older release, is assumed to have been for a period.
+///
+/// Such a run appears in the job row but in no key row. The run of a key that has since been removed looks the same, so
+/// the ledger can't tell the two cases apart.
 const MAX_AGE_OF_OLD_PERIOD: Duration = Duration::from_secs(32 * 86_400);
 
-/// A run whose start is in the ledger.
+/// A run whose start has been recorded in the ledger.
 pub(super) struct Started {
     pub(super) run: JobRun,
+    /// Whether the ledger has the columns that its upgrade adds.
     pub(super) is_upgraded: bool,
+    /// Whether the start was also written to the job row.
     pub(super) is_in_job_row: bool,
 }
 
 impl SingletonJob {
-    /// Records the start of a run, if one is due. Call it under the job's lock, with the result of the precheck.
+    /// Records the start of a run, if the job is due. The caller must hold the job's lock. `autocommits` is the value
+    /// that `precheck` returned.
     pub(super) async fn start<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Started, Skip> {
-        // The start is dated to the decision, because the next period may have begun by the time it is written.
+        // For a period, record the time at which we found the job due, not the time of the write. The next period may
+        // have begun by the time of the write, and the run would then count for the wrong period.
         let (snapshot, at) = match self.policy.periods() {
             Some(periods) => self
                 .wait_for_period::<D, C>(conn, autocommits, periods)
@@ -53,8 +60,8 @@ impl SingletonJob {
         let is_upgraded = snapshot.rows().all(Row::is_upgraded);
         let mut start = Start { at, host: ledger::host(), is_upgraded, values };
         while let Err(failed) = ledger::write::<D, C>(conn, &sql::start(rows, &start), snapshot.autocommits()).await {
-            // Without a row, the format of the table was unknown. The old columns are enough unless an option needs
-            // more.
+            // If the job had no row yet, we assumed that the ledger is upgraded. An unknown column shows that it is
+            // not. Retry with only the old columns, unless one of the job's options needs the new ones.
             if failed.number != Some(UNKNOWN_COLUMN) || !start.is_upgraded || self.needs_upgrade() {
                 return Err(self.write_error(failed).into());
             }
@@ -63,14 +70,15 @@ impl SingletonJob {
         Ok(Started { run, is_upgraded: start.is_upgraded, is_in_job_row })
     }
 
-    /// Returns the result of the section over the [`start_lock`](Self::start_lock). `Lost` would claim that the closure
-    /// has run.
+    /// Unpacks the result of the section that held the [`start_lock`](Self::start_lock). An error of that section is
+    /// reported as `JobError::Ledger`, because `Lost` would wrongly tell the user that the closure has run.
     pub(super) fn start_result(&self, section: Section<Result<Started, Skip>>) -> Result<Started, Skip> {
         let started = section.value?;
         section.error.map_or(Ok(started), |error| Err(self.connection_error(error.into()).into()))
     }
 
-    /// Returns the rows and the server's time, once the period that is due has begun.
+    /// Waits until the period that is due has begun, in case the call came slightly early. Returns the job's rows and
+    /// the server's time at that point.
     async fn wait_for_period<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -84,7 +92,8 @@ impl SingletonJob {
                 Some(reader) => reader.now.0,
                 None => ledger::server_time::<D, C>(conn).await.map_err(|error| self.connection_error(error))?,
             };
-            // `SET timestamp` stops the clock of a session. The pauses count instead, or the wait would never end.
+            // `SET timestamp` freezes a session's clock, which would make us wait forever. If the clock has not moved
+            // since the last iteration, add up our own pauses instead.
             let now = last.filter(|&(last_clock, _)| last_clock == clock).map_or(clock, |(_, after_pause)| after_pause);
             let pause = periods.at(clock).start.duration_since(now).unwrap_or_default().min(MAX_PAUSE);
             if pause.is_zero() {
@@ -95,12 +104,13 @@ impl SingletonJob {
         }
     }
 
+    /// Reads the job's rows, and returns them if the job is due. Otherwise returns the reason to skip the run.
     async fn read_if_due<D: Driver<C>, C>(&self, conn: &mut C, autocommits: bool) -> Result<Snapshot, Skip> {
         ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
         let mut snapshot = self.snapshot_for_run::<D, C>(conn).await?;
         if self.may_run_under_other_lock(&snapshot) {
             self.skip_if_running::<D, C>(conn).await?;
-            // That run may have ended since the first read.
+            // The run under the other lock may have ended since the first read, so read its result.
             snapshot = self.snapshot_for_run::<D, C>(conn).await?;
         }
         let Verdict::NotDue(next) = self.verdict(&snapshot) else { return Ok(snapshot) };
@@ -112,13 +122,15 @@ impl SingletonJob {
         Err(self.not_due(&snapshot, next))
     }
 
-    /// Whether this key or period was started by a machine that differs in `lock_per_key` or `per_database`, and has
-    /// not ended.
+    /// Returns whether this key or period has an unfinished run under a lock that we don't hold. That happens if the
+    /// run was started by a machine with a different setting of `lock_per_key` or `per_database`.
     fn may_run_under_other_lock(&self, snapshot: &Snapshot) -> bool {
         let unfinished = self.relevant_row(snapshot).filter(|row| self.rows().key.is_some() && !row.has_ended());
         unfinished.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
     }
 
+    /// Returns whether the ledger shows that the job has run with periods, in this release or an older one. If so, the
+    /// run of a key must not overwrite the job row, unless it has an interval.
     async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
         let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
         match &snapshot.job {
@@ -130,10 +142,10 @@ impl SingletonJob {
         }
     }
 
-    /// Returns the values for the job's row, and for that of the key or the period.
+    /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
     fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
-        // Unless a key's row names its lock, older releases take the run for abandoned if the job's row does not show
-        // it.
+        // Normally, `key_lock` is stored only if the lock differs from the job's name. But a key that skips the job row
+        // always stores its lock, because older releases would otherwise consider the run abandoned.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
@@ -162,7 +174,8 @@ impl SingletonJob {
                 values_after(snapshot.key.as_ref(), true),
             ];
         };
-        // Either row may be outdated, so both get all values.
+        // Either the job row or the period row may be outdated, so write all values to both instead of keeping any
+        // stored value.
         let last = snapshot.last_period().map(|row| row.status(false));
         let values = Values {
             runs: next_run(snapshot.job.as_ref()),
@@ -173,8 +186,10 @@ impl SingletonJob {
         [values.clone(), Values { key_lock: Some(periods.encode()), ..values }]
     }
 
-    /// Counts the abandoned runs that this start replaces. The job's row may show another key that is still running
-    /// under its own lock. Such a run counts only when its key is started again.
+    /// Returns the number of abandoned runs that this start adds to the failures in `row`.
+    ///
+    /// An unfinished run in the job row may belong to another key that is still running under its key lock. Such a run
+    /// is not counted here. It counts as abandoned only when its own key is started again.
     fn count_abandoned(&self, snapshot: &Snapshot, row: &Row) -> u64 {
         let has_key_lock = |row: &Row| row.lock().is_some_and(|lock| lock != self.job_lock());
         u64::from(!row.has_ended() && !has_key_lock(row)) + u64::from(snapshot.key.as_ref().is_some_and(has_key_lock))

@@ -1,4 +1,4 @@
-//! Reads the last run of one job, or of all, and finds out whether it is still running.
+//! Reads the last run of one job or of all jobs, and determines whether each run is still in progress.
 
 use std::collections::HashMap;
 
@@ -22,8 +22,8 @@ impl SingletonJob {
             let snapshot = self.snapshot::<D, C>(conn).await?;
             let Some(row) = self.relevant_row(&snapshot) else { return Ok(None) };
             let lock = snapshot.lock_of(row, self.name());
-            // A session with the same id may hold the lock for a later run, because ids repeat after a restart of the
-            // server.
+            // Connection ids repeat after a server restart. If a later run has the same id and the same lock, a holder
+            // with that id belongs to the later run, and does not show that this run is alive.
             let is_superseded = snapshot.rows().any(|other| {
                 other.started > row.started
                     && other.connection_id == row.connection_id
@@ -34,7 +34,8 @@ impl SingletonJob {
                 false => who_holds::<D, C>(conn, &lock).await.map_err(|error| self.connection_error(error))?.holder,
             };
             let status = self.status_of(row, holder == Some(row.connection_id.into()));
-            // The lock was looked at after the row was read: the run may have ended in between.
+            // We checked the lock after reading the row, so a run that ended in between looks abandoned. Report an
+            // abandoned run only when two consecutive reads agree.
             if status.state != JobState::Abandoned || previous.as_ref() == Some(&status) {
                 return Ok(Some(status));
             }
@@ -42,7 +43,8 @@ impl SingletonJob {
         }
     }
 
-    /// The options of this job count too, because older releases don't mark a last attempt.
+    /// Returns the status of the run in `row`. Older releases don't record that an attempt was the last one, so the run
+    /// also counts as given up if this job's own options allow no retry.
     fn status_of(&self, row: &Row, holds_lock: bool) -> JobStatus {
         let mut status = row.status(holds_lock);
         status.given_up |=
@@ -53,7 +55,7 @@ impl SingletonJob {
     pub(super) async fn find_given_up_keys<D: Driver<C>, C>(&self, conn: &mut C) -> Result<Vec<String>, JobError> {
         self.check_values()?;
         let rows = ledger::read::<D, C>(conn, &sql::unsuccessful_keys(self.name().as_str())).await;
-        // The attempts that a period has say nothing about keys.
+        // If this job has periods, its retry options apply to the periods, so don't judge its keys by them.
         let policy = if self.policy.period.is_some() { Policy::default() } else { self.policy.clone() };
         let mut keys = Vec::new();
         for row in rows.map_err(|failed| self.read_error(failed))? {
@@ -75,11 +77,11 @@ pub(super) async fn read_all<D: Driver<C>, C>(conn: &mut C) -> Result<Vec<Ledger
     let mut entries = Vec::with_capacity(rows.len());
     for row in rows {
         let (job, key) = (row.job(), row.key());
-        // The job's row comes before those of its keys, so it gets the period row.
+        // The job row is sorted before the job's key rows, so it is the row that gets paired with the period row.
         let snapshot = Snapshot::new(periods.remove(&job).into_iter().chain([row]));
         let Some(row) = snapshot.key.as_ref().or(snapshot.summary()) else { continue };
-        // A run that has not ended may still be running, so it is looked up. A name that is not valid was written by
-        // hand.
+        // A run without an end may still be running, so check its lock. If the job's name is not a valid lock name, the
+        // row was written by hand and there is no lock to check.
         let status = match (row.has_ended(), SingletonJob::new(job.as_str())) {
             (false, Ok(named_job)) => SingletonJob { key: key.clone(), ..named_job }.last_run::<D, C>(conn).await?,
             _ => None,
