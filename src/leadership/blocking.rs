@@ -37,21 +37,21 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// A candidate for a leadership: the process that holds the named lock leads.
+/// A candidate in a leader election. The process that holds the named lock is the leader.
 ///
-/// One candidate for each process is enough. It holds nothing until [`campaign`](Self::campaign) or
-/// [`lead`](Self::lead) is called.
+/// One candidate per process is enough. A candidate holds neither a connection nor the lock until you call
+/// [`campaign`](Self::campaign) or [`lead`](Self::lead).
 pub struct LeaderElection<C> {
     election: Election,
     connect: Arc<dyn Fn() -> Result<C, BoxError> + Send + Sync>,
 }
 
 impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
-    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it
-    /// leads.
+    /// Creates a candidate. Each attempt to become the leader calls `connect` for a new connection. After a successful
+    /// attempt, the leader keeps that connection for as long as it leads.
     ///
-    /// Connect by `establish`, not by a pool's `get`. After a failover, r2d2's test of a dead connection hangs, so a
-    /// campaign would use up the pool and never reach the new server.
+    /// In `connect`, call `establish` rather than a pool's `get`. After a failover, r2d2 hangs while it tests a dead
+    /// connection, so a campaign would exhaust the pool and never reach the new server.
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
@@ -75,10 +75,13 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         })
     }
 
-    /// Sets how long an unreachable leader keeps other candidates from leading: see [`NamedLock::idle_limit`]. Its
-    /// session is pinged three times as often. A candidate that waits queues again after each limit, so that no
-    /// firewall forgets its connection. From 1 second to 365 days, in whole seconds. For any other value, the campaign
-    /// returns an error, before any I/O.
+    /// Sets how long an unreachable leader keeps other candidates from leading. See [`NamedLock::idle_limit`].
+    ///
+    /// The leader pings its session three times per idle limit. A waiting candidate restarts its wait on the server
+    /// once per idle limit, so that a firewall does not drop its connection as idle.
+    ///
+    /// The limit must be from 1 second to 365 days, in whole seconds. With any other value, the campaign returns an
+    /// error before it does any I/O.
     ///
     /// Defaults to 15 seconds.
     #[must_use]
@@ -87,8 +90,9 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Sets the longest pause between two attempts while they fail. The first pause is 50 ms, each later pause is twice
-    /// as long, and all are shortened by up to a half at random. Less than 50 ms counts as 50 ms.
+    /// Sets the longest pause before a failed attempt is retried. The first pause is 50 ms, and each later pause is
+    /// twice as long, up to this maximum. Every pause is randomly shortened by up to half. A maximum below 50 ms is
+    /// treated as 50 ms.
     ///
     /// Defaults to 5 seconds.
     #[must_use]
@@ -97,13 +101,15 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Makes a new leader hold the lock for the [idle limit](Self::idle_limit) before its campaign returns. By then,
-    /// [`is_leader`](Leadership::is_leader) is `false` for an old leader whose session was killed, or whose server
-    /// failed or was demoted.
+    /// Makes a new leader hold the lock for the duration of the [idle limit](Self::idle_limit) before its campaign
+    /// returns. This gives the old leader time to notice that its session was killed, or that its server failed or was
+    /// demoted. By the time the new leader starts, the old leader's [`is_leader`](Leadership::is_leader) returns
+    /// `false`.
     ///
-    /// Every election takes that much longer, on top of its timeout, also after a resignation. No candidate may have a
-    /// longer idle limit than this one. It does not help against an old primary that stays writable, or a leader that
-    /// was paused after its last `is_leader`.
+    /// This option delays every election by the idle limit, even after the old leader has resigned. The delay comes on
+    /// top of the campaign's timeout. No other candidate may have a longer idle limit than this candidate. The option
+    /// does not help if an old primary stays writable, or if the old leader was paused after its last call to
+    /// `is_leader`.
     ///
     /// Off by default.
     ///
@@ -120,12 +126,13 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self
     }
 
-    /// Leads only on a server that accepts writes, which means that both `read_only` and `innodb_read_only` are off. On
-    /// any other, the campaign connects again until its timeout, and then returns [`CampaignError::NoConnection`]. Use
-    /// it wherever a primary can fail over.
+    /// Makes the candidate lead only on a server that accepts writes, which means that both `read_only` and
+    /// `innodb_read_only` are off. If the server is read-only, the campaign keeps reconnecting until its timeout, and
+    /// then returns [`CampaignError::NoConnection`]. Use this option wherever a primary can fail over.
     ///
-    /// Off by default: a candidate then refuses a read-only server only after it has seen a writable one. So a process
-    /// that starts while its address leads to a demoted primary logs a warning, and leads beside the real leader.
+    /// Off by default. Without this option, a candidate refuses read-only servers only after it has seen a writable
+    /// server. So if a process starts while its database address points to a demoted primary, it logs a warning and
+    /// becomes a second leader.
     ///
     /// ```no_run
     /// # use diesel::{Connection, MysqlConnection};
@@ -146,30 +153,34 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for
-    /// ever, zero tries once.
+    /// Waits up to `timeout` to become the leader, plus the time that connecting takes. [`Duration::MAX`] waits
+    /// forever, and zero makes a single attempt.
     ///
-    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout.
-    /// A wait for the lock is abandoned 10 seconds after its response was due. Both run on a thread, which stays behind
-    /// until the operating system ends the call.
+    /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
+    /// seconds, or when the pool's own timeout expires. It stops waiting for the lock 10 seconds after the server's
+    /// response was due. Both steps run on a separate thread. If a step hangs, its thread is detached, and lives on
+    /// until the operating system ends the blocked call.
     ///
-    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error
-    /// that may go away, it logs the error at `warn` and tries again on a new connection. So a campaign continues while
-    /// the server is gone. To be able to stop, campaign with a timeout of some seconds, in a loop.
+    /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
+    /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new
+    /// connection. So a campaign continues while the server is down. If you need to be able to stop campaigning, call
+    /// this method in a loop with a timeout of a few seconds.
     ///
     /// # Errors
     ///
-    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads.
-    /// Returns an error at once if it does not go away by itself, such as
+    /// Returns the last error if the timeout expires. If [`is_timeout`](CampaignError::is_timeout) is `true` for that
+    /// error, another candidate is the leader. An error that retrying can't fix is returned at once, such as
     /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit) or [`OpenTransaction`](NamedLockError::OpenTransaction).
     pub fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         ready(self.election.campaign(self, timeout))
     }
 
-    /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
+    /// Waits to become the leader, runs `work`, and then resigns. Call this method in a loop to compete again after
+    /// each leadership.
     ///
-    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
-    /// [`Lost`](NamedLockError::Lost) if this process stopped being the leader before `work` returned.
+    /// `work` must return soon after this process stops being the leader. If the lock was lost before `work` returned,
+    /// [`Section::error`] is [`Lost`](NamedLockError::Lost). A [request to step down](StepDown::request) causes no
+    /// error, because the lock stays held until `work` returns.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -189,7 +200,7 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`campaign`](Self::campaign), and only if `work` has not run.
+    /// Returns the errors of [`campaign`](Self::campaign). If this method returns an error, `work` has not run.
     pub fn lead<T>(
         &self,
         timeout: Duration,
@@ -203,20 +214,21 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader.
-    /// Uses a new connection.
+    /// Returns the current leader's session, or `None` if there is no leader. The result has only the details that the
+    /// server shows to this database account. This method uses a new connection.
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server
-    /// does not respond.
+    /// Returns [`CampaignError::NoConnection`] if connecting fails, or [`NamedLockError::Database`] if the server does
+    /// not respond.
     pub fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = (self.connect)().map_err(CampaignError::NoConnection)?;
         Ok(ready(describe_holder::<Blocking, C>(&mut conn, self.name())).map_err(NamedLockError::from)?)
     }
 
-    /// Runs a step on a thread, since a blocking call on a dead connection can't be interrupted. If the step ends after
-    /// the limit, its thread drops the result, which releases any lock.
+    /// Runs `step` on a new thread, and waits up to `limit` for its result. The thread is needed because a blocking
+    /// call on a dead connection can't be interrupted. If the step finishes too late, its thread drops the result,
+    /// which releases any lock that the step acquired.
     fn run_on_thread<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -282,18 +294,19 @@ impl<C> fmt::Debug for LeaderElection<C> {
     }
 }
 
-/// A leadership, until it is lost, [resigned](Self::resign), or dropped.
+/// The leadership of this process, which lasts until the lock is lost, the leader [resigns](Self::resign), or this
+/// value is dropped.
 ///
-/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods, which do
-/// no I/O.
+/// Returned by [`LeaderElection::campaign`](super::LeaderElection::campaign). Any thread can call its methods. Only
+/// [`resign`](Self::resign) does I/O.
 ///
 /// # When it is dropped
 ///
-/// It is resigned. If the lock was lost before, that is logged at `warn`, with the time for which the leader continued
-/// after the loss was noticed.
+/// Dropping a `Leadership` resigns it. If the lock was already lost, a message at `warn` reports how long the leader
+/// kept running after the loss was noticed.
 #[must_use = "it is resigned when it is dropped"]
 pub struct Leadership<C: AnyConnection> {
-    /// `None` once it is resigned.
+    /// The guard that holds the lock. `None` once the leader has resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
     term: Term,
@@ -304,24 +317,27 @@ impl<C: AnyConnection> Leadership<C> {
         let requests = Arc::<Requests>::default();
         let to_wake = requests.clone();
         watched.on_loss(move || {
-            // A thread that is about to wait holds the mutex.
+            // A thread in `stepped_down` holds this mutex from its check of `is_lost` until it waits. Lock the mutex
+            // before notifying, so that such a thread can't miss the notification.
             drop(to_wake.lock());
             to_wake.changed.notify_all();
         });
         Self { watched: Some(watched), requests, term }
     }
 
-    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost.
-    /// Once `false`, it stays `false`.
+    /// Returns whether this process is the leader, which means that it has not been asked to step down and the lock is
+    /// not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
-    /// `true` may be as old as the last ping. It is never `true` once this session has been silent for the
-    /// [idle limit](super::LeaderElection::idle_limit), after which the server may give the lock to another session.
+    /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
+    /// session has been silent for the [idle limit](super::LeaderElection::idle_limit), because the server may then
+    /// give the lock to another session.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         !*self.requests.lock() && !self.watched().is_lost()
     }
 
-    /// Waits for at most `timeout` until this process is no longer the leader. Returns `true` if it is not.
+    /// Waits up to `timeout` for this process to stop being the leader. Returns `true` if the process is no longer the
+    /// leader, and `false` if it still leads after `timeout`.
     pub fn stepped_down(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let mut requested = self.requests.lock();
@@ -341,10 +357,10 @@ impl<C: AnyConnection> Leadership<C> {
         StepDown(self.requests.clone())
     }
 
-    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing
-    /// token, which [`fence::check`](crate::fence::check) refuses once another leader was elected.
+    /// Returns the number of this leadership, which is larger than the number of every earlier leadership. The number
+    /// is a fencing token, which [`fence::check`](crate::fence::check) rejects once another leader has been elected.
     ///
-    /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
+    /// Returns `None` if the leader's database has no table for fencing tokens. See [`fence`](crate::fence).
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {
@@ -375,12 +391,13 @@ impl<C: AnyConnection> Leadership<C> {
         self.watched().connection_id()
     }
 
-    /// Releases the lock and waits for the server's confirmation. Within milliseconds, the server gives the lock to one
-    /// of the candidates. In a network partition, this waits only until the lock counts as lost.
+    /// Releases the lock and waits for the server's confirmation. The server gives the lock to another candidate within
+    /// milliseconds. In a network partition, this method waits only until the lock is considered lost.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Lost`] if the lock was lost before, or no confirmation came in time.
+    /// Returns [`NamedLockError::Lost`] if the lock had already been lost, or if the server did not confirm the release
+    /// in time.
     pub fn resign(mut self) -> Result<(), NamedLockError> {
         let Some(mut watched) = self.end() else { unreachable!("it is resigned once") };
         let (name, connection_id) = (watched.names()[0].clone(), watched.connection_id());
@@ -388,6 +405,8 @@ impl<C: AnyConnection> Leadership<C> {
         released.unwrap_or(Err(NamedLockError::Lost { name, connection_id, source: None, idle_limit: None }))
     }
 
+    /// Takes the guard out of the leadership, and logs a warning if its lock was lost. Returns `None` if the guard was
+    /// already taken.
     fn end(&mut self) -> Option<WatchedGuard<NamedLockGuard<C>>> {
         let watched = self.watched.take()?;
         warn_if_continued_after_loss(&watched.names()[0], watched.connection_id(), watched.lost_for());

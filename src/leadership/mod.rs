@@ -1,4 +1,4 @@
-//! Leader election: one of the processes that campaign for a lock leads.
+//! Leader election: several processes compete for a named lock, and the process that holds it is the leader.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -19,31 +19,42 @@
 //! # }
 //! ```
 //!
-//! A leader holds the named lock on a connection of its own, which a thread pings. When the leader resigns or dies, the
-//! server gives the lock to one of the candidates, within milliseconds.
+//! Each competing process is a *candidate*, and its effort to acquire the lock is a *campaign*. The leader holds the
+//! lock on a dedicated connection, which a background thread pings. When the leader resigns or dies, the server gives
+//! the lock to one of the other candidates within milliseconds.
 //!
-//! | what happens | the next leader leads | the old leader knows |
+//! | what happens to the leader | when the next leader takes over | when the old leader notices |
 //! |---|---|---|
-//! | it resigns, or is dropped | at once | at once |
+//! | it resigns, or its `Leadership` is dropped | at once | at once |
 //! | its process dies (`kill -9`) | at once | – |
 //! | its session is killed, or the server restarts | at once | within a third of the [idle limit](LeaderElection::idle_limit) |
 //! | its server becomes read-only | at once, on the new primary | within a third of the idle limit |
 //! | its process is stopped (`SIGSTOP`) | after the idle limit | at once, when it runs again |
-//! | its network is partitioned, or its host loses its power | after the idle limit | before that |
+//! | its network is partitioned, or its host loses power | after the idle limit | before the next leader takes over |
 //!
 //! # What it does not promise
 //!
-//! * **A leader may be deposed right after `is_leader` returned `true`.** Code that was paused after
-//!   [`is_leader`](Leadership::is_leader) continues. In the third and fourth rows above, `is_leader` itself is late,
-//!   unless candidates [wait for the old leader](LeaderElection::wait_for_old_leader). If two leaders must never both
-//!   write, use [the term](Leadership::term), and a writer that checks it.
-//! * **The lock belongs to one server.** Candidates that are connected to different servers all lead. After a failover,
-//!   a candidate on the new server leads. If the old server lives on and stays writable, the old leader's session does,
-//!   too, and **it remains a leader until its connection is closed**. So a failover must make the old server read-only
-//!   or close its connections, or writers must check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum)
-//!   has one leader whatever the servers do.
-//! * A machine that was suspended as a whole learns only from the first ping that it was away. On Linux, the clock that
-//!   [`Instant`](std::time::Instant) reads stands still while a machine is suspended.
+//! * **A leader may lose the lock right after `is_leader` returned `true`.** If your code is paused after it called
+//!   [`is_leader`](Leadership::is_leader), it later continues as if it were still the leader. `is_leader` can also stay
+//!   `true` for a while after a new leader was elected, if the session was killed or the server restarted or became
+//!   read-only. To prevent that overlap, make candidates [wait for the old
+//!   leader](LeaderElection::wait_for_old_leader). If two leaders must never both write, have each write check [the
+//!   term](Leadership::term).
+//! * **The lock belongs to one server.** If candidates are connected to different servers, each server has its own
+//!   leader. After a failover, a candidate on the new server becomes the leader. But if the old server keeps running
+//!   and stays writable, the old leader's session survives, and **the old leader keeps leading until its connection is
+//!   closed**. So either your failover must make the old server read-only or close its connections, or writers must
+//!   check [the term](Leadership::term). A [`Quorum`](crate::quorum::Quorum) has a single leader regardless of
+//!   failovers.
+//! * If the leader's whole machine is suspended, the leader notices a lost lock only at the first ping after it
+//!   resumes. It can't tell from the elapsed time, because on Linux the clock behind [`Instant`](std::time::Instant)
+//!   stops while a machine is suspended.
+
+// For maintainers: `protocol.rs` implements the campaign once. Each attempt connects, checks that the server is
+// writable, acquires the lock as a guard, issues a fencing token, and starts the pings. `blocking.rs` and
+// `nonblocking.rs` have the public types, and implement the trait `Candidate` for the steps that differ between them. A
+// `Leadership` is the pinged guard together with a flag that `StepDown` sets (`step_down.rs`). A *term* is the period
+// for which one leader leads, and is numbered by its fencing token.
 
 #[cfg(feature = "blocking")]
 mod blocking;

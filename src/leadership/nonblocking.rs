@@ -37,16 +37,16 @@ use crate::{
 
 type Connect<C> = dyn Fn() -> Pin<Box<dyn Future<Output = Result<C, BoxError>> + Send>> + Send + Sync;
 
-/// A candidate for a leadership: [`LeaderElection`](crate::leadership::LeaderElection) for async
-/// connections.
+/// A candidate in a leader election. This is the async version of
+/// [`LeaderElection`](crate::leadership::LeaderElection).
 pub struct LeaderElection<C> {
     election: Election,
     connect: Box<Connect<C>>,
 }
 
 impl<C: AnyOwnedConnection> LeaderElection<C> {
-    /// Creates a candidate. `connect` makes the connection of each attempt. The leader keeps it for as long as it
-    /// leads.
+    /// Creates a candidate. Each attempt to become the leader calls `connect` for a new connection. After a successful
+    /// attempt, the leader keeps that connection for as long as it leads.
     ///
     /// # Errors
     ///
@@ -90,7 +90,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self
     }
 
-    /// Leads only on a server that accepts writes, like
+    /// Makes the candidate lead only on a server that accepts writes, like
     /// [`LeaderElection::require_writable`](crate::leadership::LeaderElection::require_writable). Off by default.
     #[must_use]
     pub fn require_writable(mut self) -> Self {
@@ -104,33 +104,36 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         self.election.name()
     }
 
-    /// Waits for the leadership for at most `timeout`, and for the function that connects. [`Duration::MAX`] waits for
-    /// ever, zero tries once. The future may be dropped at any moment.
+    /// Waits up to `timeout` to become the leader, plus the time that connecting takes. [`Duration::MAX`] waits
+    /// forever, and zero makes a single attempt. The future may be dropped at any moment.
     ///
-    /// **A connection is not bounded by `timeout`.** It is abandoned after 35 seconds, or after its pool's own timeout.
-    /// A wait for the lock is abandoned 10 seconds after its response was due. Give the candidates a pool, or
-    /// connections, of their own.
+    /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
+    /// seconds, or when the pool's own timeout expires. It stops waiting for the lock 10 seconds after the server's
+    /// response was due. Give candidates a dedicated pool or dedicated connections.
     ///
-    /// It waits in the server's queue, and queues again after each [`idle_limit`](Self::idle_limit). After an error
-    /// that may go away, it logs the error at `warn` and tries again on a new connection.
+    /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
+    /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new
+    /// connection.
     ///
     /// # Errors
     ///
-    /// Returns the last error if the time is up. If [`is_timeout`](CampaignError::is_timeout), another candidate leads.
-    /// Returns an error at once if it does not go away by itself, such as
+    /// Returns the last error if the timeout expires. If [`is_timeout`](CampaignError::is_timeout) is `true` for that
+    /// error, another candidate is the leader. An error that retrying can't fix is returned at once, such as
     /// [`InvalidIdleLimit`](NamedLockError::InvalidIdleLimit).
     pub async fn campaign(&self, timeout: Duration) -> Result<Leadership<C>, CampaignError> {
         self.election.campaign(self, timeout).await
     }
 
-    /// Campaigns, runs `work` as the leader, and resigns. Call it in a loop to lead again and again.
+    /// Waits to become the leader, runs `work`, and then resigns. Call this method in a loop to compete again after
+    /// each leadership.
     ///
-    /// `work` must return soon after this process is no longer the leader. [`Section::error`] is
-    /// [`Lost`](NamedLockError::Lost) if this process stopped being the leader before `work` returned.
+    /// `work` must return soon after this process stops being the leader. If the lock was lost before `work` returned,
+    /// [`Section::error`] is [`Lost`](NamedLockError::Lost). A [request to step down](StepDown::request) causes no
+    /// error, because the lock stays held until `work` returns.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`campaign`](Self::campaign), and only if `work` has not run.
+    /// Returns the errors of [`campaign`](Self::campaign). If this method returns an error, `work` has not run.
     pub async fn lead<T, F>(&self, timeout: Duration, work: F) -> Result<Section<T>, CampaignError>
     where
         T: Send,
@@ -144,13 +147,13 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         Ok(Section { value, waited, held: granted.elapsed(), error })
     }
 
-    /// Returns the session that leads now, as far as the server shows it to this account. `None` if there is no leader.
-    /// Uses a new connection.
+    /// Returns the current leader's session, or `None` if there is no leader. The result has only the details that the
+    /// server shows to this database account. This method uses a new connection.
     ///
     /// # Errors
     ///
-    /// Returns [`CampaignError::NoConnection`] if there is no connection, or [`NamedLockError::Database`] if the server
-    /// does not respond.
+    /// Returns [`CampaignError::NoConnection`] if connecting fails, or [`NamedLockError::Database`] if the server does
+    /// not respond.
     pub async fn leader(&self) -> Result<Option<SessionInfo>, CampaignError> {
         let mut conn = self.connect().await?;
         let mut conn = kill_on_drop(&mut conn);
@@ -207,30 +210,33 @@ impl<C> fmt::Debug for LeaderElection<C> {
     }
 }
 
-/// A leadership, until it is lost, [resigned](Self::resign), or dropped: [`Leadership`](crate::leadership::Leadership)
-/// on an async connection.
+/// The leadership of this process, which lasts until the lock is lost, the leader [resigns](Self::resign), or this
+/// value is dropped. This is the async version of [`Leadership`](crate::leadership::Leadership).
 ///
-/// Its methods do no I/O. If it is dropped, its connection is closed. So await [`resign`](Self::resign).
+/// [`resign`](Self::resign) is the only method that does I/O. Dropping a `Leadership` closes its connection, so await
+/// `resign` instead when you are done.
 #[must_use = "its connection is closed when it is dropped"]
 pub struct Leadership<C: AnyOwnedConnection> {
-    /// `None` once it is resigned.
+    /// The guard that holds the lock. `None` once the leader has resigned.
     watched: Option<WatchedGuard<NamedLockGuard<C>>>,
     requests: Arc<Requests>,
     term: Term,
 }
 
 impl<C: AnyOwnedConnection> Leadership<C> {
-    /// Returns whether this process is the leader: it was not asked to step down, and the lock is not known to be lost.
-    /// Once `false`, it stays `false`.
+    /// Returns whether this process is the leader, which means that it has not been asked to step down and the lock is
+    /// not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
-    /// `true` may be as old as the last ping. It is never `true` once this session has been silent for the
-    /// [idle limit](LeaderElection::idle_limit), after which the server may give the lock to another session.
+    /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
+    /// session has been silent for the [idle limit](LeaderElection::idle_limit), because the server may then give the
+    /// lock to another session.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         !*self.requests.lock() && !self.watched().is_lost()
     }
 
-    /// Waits until this process is no longer the leader. The future may be dropped, and the method called again.
+    /// Waits until this process is no longer the leader. This method is cancel safe: you can drop the future and call
+    /// the method again.
     pub async fn stepped_down(&self) {
         let mut requested = pin!(self.requests.notice.notified());
         requested.as_mut().enable();
@@ -251,10 +257,11 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         StepDown(self.requests.clone())
     }
 
-    /// Returns the number of this leadership, which is larger than those of all earlier leaderships. It is a fencing
-    /// token, which [`fence::check`](crate::nonblocking::fence::check) refuses once another leader was elected.
+    /// Returns the number of this leadership, which is larger than the number of every earlier leadership. The number
+    /// is a fencing token, which [`fence::check`](crate::nonblocking::fence::check) rejects once another leader has
+    /// been elected.
     ///
-    /// `None` if the leader's database has no table for tokens: see [`fence`](crate::fence).
+    /// Returns `None` if the leader's database has no table for fencing tokens. See [`fence`](crate::fence).
     #[cfg(feature = "fence")]
     #[must_use]
     pub fn term(&self) -> Option<FencingToken> {
@@ -285,12 +292,12 @@ impl<C: AnyOwnedConnection> Leadership<C> {
         self.watched().connection_id()
     }
 
-    /// Releases the lock and awaits the server's confirmation. Within milliseconds, the server gives the lock to one of
-    /// the candidates.
+    /// Releases the lock and awaits the server's confirmation. The server gives the lock to another candidate within
+    /// milliseconds.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Lost`] if the lock was lost before.
+    /// Returns [`NamedLockError::Lost`] if the lock had already been lost.
     pub async fn resign(mut self) -> Result<(), NamedLockError> {
         let watched = self.watched.take().expect(UNTIL_RESIGNED);
         if !watched.is_lost() {

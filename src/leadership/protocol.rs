@@ -1,4 +1,4 @@
-//! A campaign, written once for blocking and async candidates.
+//! The steps of a campaign for leadership, shared by blocking and async candidates.
 
 use std::{
     fmt,
@@ -29,8 +29,8 @@ use crate::{
     time::Backoff,
 };
 
-/// How long connecting may take, and issuing a term. That is longer than a checkout of r2d2 or bb8, whose own error
-/// says more.
+/// The time limit for connecting, and also for beginning a term. It is longer than the default checkout timeout of r2d2
+/// and bb8, so that the caller gets the pool's own, more informative error.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(35);
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -39,16 +39,19 @@ pub(super) fn no_response(limit: Duration) -> CampaignError {
     CampaignError::NoConnection(format!("the server or the pool did not respond within {limit:.0?}").into())
 }
 
-/// The steps of a campaign that differ: one side limits their time with a thread, the other with a timer.
+/// The steps of a campaign that differ between blocking and async candidates. A blocking candidate enforces time limits
+/// by running a step on a thread, whereas an async candidate uses a timer.
 pub(super) trait Candidate<C> {
     type Driver: Driver<C>;
     type Guard: DerefMut<Target = C>;
+    /// The guard after it has moved to the thread or task that pings its connection.
     type Watched;
     type Leadership;
 
     async fn connect(&self) -> Result<C, CampaignError>;
 
-    /// Runs [`Election::check_primary`], and then waits for the lock.
+    /// Runs [`Election::check_primary`], and then waits up to `wait` for the lock. If acquiring the lock fails, the
+    /// inner error gives the connection back, so that the caller can wait again.
     async fn acquire(
         &self,
         conn: C,
@@ -56,27 +59,30 @@ pub(super) trait Candidate<C> {
         was_checked: bool,
     ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError>;
 
-    /// Runs [`Election::begin_term`].
+    /// Turns a guard that holds the lock into a leadership, by running [`Election::begin_term`].
     async fn take_over(&self, guard: Self::Guard) -> Result<Self::Leadership, CampaignError>;
 
     fn tracker(guard: &mut Self::Guard) -> &mut LockTracker;
 
     async fn keep_alive(guard: Self::Guard, interval: Duration) -> Result<Self::Watched, KeepAliveError<Self::Guard>>;
 
+    /// Waits up to `time` for `leadership` to end, and returns whether it has ended.
     async fn ends_within(leadership: &Self::Leadership, time: Duration) -> bool;
 }
 
-/// The options of a candidate.
+/// A candidate's lock and options. Its methods run the campaign.
 #[derive(Clone)]
 pub(super) struct Election {
     lock: NamedLock,
     pub(super) idle_limit: Duration,
     pub(super) longest_pause: Duration,
     pub(super) waits_for_old_leader: bool,
-    /// Set by the option, or once this candidate has seen a writable server.
+    /// Whether the candidate refuses read-only servers. This is set by `require_writable`, and also as soon as the
+    /// candidate has seen a writable server.
     needs_writable: Arc<AtomicBool>,
 }
 
+/// The start time and the fencing token of one leadership.
 pub(super) struct Term {
     pub(super) start: Instant,
     #[cfg(feature = "fence")]
@@ -106,7 +112,7 @@ impl Election {
         candidate: &K,
         timeout: Duration,
     ) -> Result<K::Leadership, CampaignError> {
-        // The idle limit is validated first, so that a bad value fails before connecting.
+        // Validate the idle limit first, so that an invalid value fails before connecting.
         IdleLimit::new(self.idle_limit).map_err(NamedLockError::from)?;
         let start = Instant::now();
         let mut backoff = Backoff::new(self.longest_pause);
@@ -124,6 +130,8 @@ impl Election {
         }
     }
 
+    /// Makes one attempt to become the leader, on a new connection. `start` and `timeout` are those of the whole
+    /// campaign.
     async fn attempt<K: Candidate<C>, C>(
         &self,
         candidate: &K,
@@ -133,7 +141,8 @@ impl Election {
         let (mut conn, mut was_checked) = (candidate.connect().await?, false);
         let guard = loop {
             let left = timeout.saturating_sub(start.elapsed());
-            // A firewall may drop a connection that is idle for longer.
+            // Wait for at most the idle limit at a time, because a firewall may drop a connection that is silent for
+            // longer.
             match candidate.acquire(conn, left.min(self.idle_limit), was_checked).await? {
                 Ok(guard) => break guard,
                 Err(failed) if failed.error.is_timeout() && self.idle_limit < left => {
@@ -150,8 +159,10 @@ impl Election {
         Ok(leadership)
     }
 
-    /// Returns whether the server accepts writes. After an error the session is killed, so that any pool connects
-    /// again.
+    /// Returns whether the server accepts writes. A read-only server is an error if the candidate needs a writable one.
+    /// `was_checked` says whether this connection has passed the check before, which allows a cheaper query.
+    ///
+    /// After an error, this method kills the session, so that a pool of any kind has to open a new connection.
     pub(super) async fn check_primary<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -164,7 +175,8 @@ impl Election {
         checked.map_err(|error| CampaignError::NoConnection(error.into()))
     }
 
-    /// Issues the term's token, if there is a table for it, and starts the pings.
+    /// Begins a term for a candidate that has just acquired the lock. Issues a fencing token if the database has the
+    /// table for tokens, and starts pinging the connection.
     pub(super) async fn begin_term<K: Candidate<C>, C>(
         &self,
         mut guard: K::Guard,
@@ -184,7 +196,8 @@ impl Election {
         let watched = loop {
             match K::keep_alive(guard, limit / 3).await {
                 Ok(watched) => break watched,
-                // The server's own `wait_timeout` is shorter than the idle limit.
+                // The server's own `wait_timeout` is shorter than the idle limit, so retry with a ping interval that is
+                // based on `wait_timeout`.
                 Err(KeepAliveError::InvalidInterval { guard: returned, longest, .. }) => {
                     (guard, limit) = (*returned, longest.expect("the interval is not zero"));
                 }

@@ -9,25 +9,28 @@ use log::warn;
 
 use crate::{name::LockName, section::log_line::TARGET, session::ConnectionId};
 
-/// A handle to ask a leader to step down, from anywhere in its process, for example from the thread of a signal
-/// handler.
+/// A handle for asking a leader to step down. You can use it anywhere in the leader's process, for example on a thread
+/// that handles signals.
 ///
-/// Returned by [`Leadership::step_down`](super::Leadership::step_down). A clone asks the same leader. It has no effect
-/// once the leadership is over.
+/// Returned by [`Leadership::step_down`](super::Leadership::step_down). All clones refer to the same leadership. A
+/// request has no effect once that leadership has ended.
 #[derive(Debug, Clone)]
 pub struct StepDown(pub(crate) Arc<Requests>);
 
+/// The state that a `Leadership` shares with its [`StepDown`] handles.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
+    /// Whether the leader has been asked to step down.
     requested: Mutex<bool>,
-    /// For threads that wait for a request or for a loss.
+    /// Wakes threads in the blocking `stepped_down` when a step-down is requested or the lock is lost.
     pub(crate) changed: Condvar,
-    /// For tasks that wait for a request or for a loss.
+    /// Wakes tasks in the async `stepped_down` when a step-down is requested.
     #[cfg(feature = "async")]
     pub(crate) notice: tokio::sync::Notify,
 }
 
-/// Logs that a leader, before it stepped down, continued after a loss.
+/// Logs a warning with how long a leader kept running after the loss of its lock was noticed. Does nothing if
+/// `lost_for` is `None`, which means that the lock was not lost.
 pub(crate) fn warn_if_continued_after_loss(name: &LockName, connection: ConnectionId, lost_for: Option<Duration>) {
     if let Some(lost_for) = lost_for {
         let connection = connection.get();
@@ -45,8 +48,8 @@ impl Requests {
 }
 
 impl StepDown {
-    /// Asks the leader to step down: its `is_leader` is `false` from now on. The lock is held until the leadership is
-    /// resigned or dropped.
+    /// Asks the leader to step down, so that `is_leader` returns `false` from now on. The lock stays held until the
+    /// `Leadership` is resigned or dropped.
     pub fn request(&self) {
         *self.0.lock() = true;
         self.0.changed.notify_all();

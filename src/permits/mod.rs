@@ -1,4 +1,10 @@
-//! Several holders at once: permits, and locks that are shared or exclusive.
+//! Locks that allow several holders at once: [`Permits`] is a semaphore, and [`SharedLock`] is a reader–writer lock.
+
+// For maintainers: this module only validates its arguments and builds a `NamedLock`. Both types are made of numbered
+// named locks, called *slots*, and one more named lock, the *turnstile*. A session must hold the turnstile while it
+// waits for slots, so all other waiters queue for the turnstile on the server. `crate::name::slots` builds the locks'
+// names, and `crate::section` acquires and releases them. `nonblocking.rs` wraps both types so that they return the
+// async `NamedLock`.
 
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
@@ -14,10 +20,10 @@ use crate::{
     },
 };
 
-/// A number of permits, each for one holder at a time, on all machines together: a semaphore.
+/// A semaphore that works across all machines: a fixed number of permits, each of which has one holder at a time.
 ///
-/// [`permit`](Self::permit) is a [`NamedLock`] like any other: it runs sections, makes guards, and goes into a
-/// [`NamedLockPool`](crate::pool::NamedLockPool), with the same options and errors.
+/// [`permit`](Self::permit) returns an ordinary [`NamedLock`], with the usual options and errors. You can use it to run
+/// a section, to acquire a guard, or with a [`NamedLockPool`](crate::pool::NamedLockPool).
 ///
 /// ```no_run
 /// use diesel::MysqlConnection;
@@ -34,47 +40,51 @@ use crate::{
 ///
 /// # How it works
 ///
-/// Permits of the name `mail` are the named locks `mail:permit#1`, `mail:permit#2` and so on, one for each permit, and
-/// `mail:permit#wait`, the turnstile, in which sections wait for their turn. The server serves them first come, first
-/// served. A permit is a lock of a session, so it can't leak: if a process dies, the server frees its permit at once.
+/// Each permit is a named lock. For the name `mail`, these locks are `mail:permit#1`, `mail:permit#2` and so on.
+/// Waiting sections queue for one more lock, `mail:permit#wait`, which is called the *turnstile*. The server grants the
+/// turnstile first come, first served. A permit belongs to a session like any named lock, so it can't leak: if a
+/// process dies, the server frees its permit at once.
 ///
-/// A section has its permit until its end, and learns the truth as with any lock: `Ok`, or
-/// [`Lost`](NamedLockError::Lost). Log lines and errors have the name of the lock that they are about, such as
-/// `mail:permit#2`; [`AlreadyHeld`](NamedLockError::AlreadyHeld), and errors of the queue of a pool, have the common
-/// name, `mail:permit`. The names are the same in all versions of this crate.
+/// A section keeps its permit until it ends. As with any lock, it returns [`Lost`](NamedLockError::Lost) instead of
+/// `Ok` if the permit was lost. Log lines and errors name the specific lock that they concern, such as `mail:permit#2`.
+/// The exceptions are [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue, which use the name
+/// `mail:permit` for all permits. These names are the same in all versions of this crate.
 ///
 /// [`NamedLock::holders`] returns the sessions that hold permits.
-/// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists them, and those that wait, for all names.
+/// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists both the holders and the waiters, for all names.
 ///
 /// # What it costs
 ///
-/// A permit that is free costs two round trips, as a lock does. If none is free, the section that is first in line asks
-/// for one again and again, in a statement that lasts from 1 ms to 50 ms on the server: at most some 20 statements a
-/// second and name, by one session at a time. The sections behind it wait in the server's queue, as for any lock. So a
-/// permit that becomes free is acquired after 50 ms at most, and after a few milliseconds if sections are short.
+/// If a permit is free, a section costs two round trips, as with any lock. If no permit is free, the first waiting
+/// section polls for one, with statements that each last from 1 ms to 50 ms on the server. Only one session polls for
+/// each name, and it sends at most about 20 statements a second. The other sections wait in the server's queue, as they
+/// would for any lock. So a permit that becomes free is acquired within 50 ms, or within a few milliseconds if sections
+/// are short.
 ///
-/// In a [`NamedLockPool`](crate::pool::NamedLockPool), one thread of the process asks for a permit at a time. The
-/// others wait for it without a connection. A permit is not handed off to the next thread: each section acquires its
-/// own.
+/// In a [`NamedLockPool`](crate::pool::NamedLockPool), only one thread at a time waits for a permit on the server,
+/// while the other threads queue without a connection. Permits are never handed off from thread to thread, so each
+/// section acquires its own permit.
 ///
-/// `permit()` allocates a name for each permit. Keep what it returns, if that matters.
+/// Each call to `permit()` allocates one lock name per permit. If that cost matters, keep the returned `NamedLock` and
+/// reuse it.
 ///
 /// # What it does not promise
 ///
-/// * **Every program must use the same number.** If one uses 3 and another 5, up to 5 sections run at once. The program
-///   with the smaller number logs a warning when it sees that.
-/// * A session has one permit of a name, or one [`permits`](Self::permits) of several. A section inside another one, on
-///   the same connection, is [`AlreadyHeld`](NamedLockError::AlreadyHeld), unless it needs one permit and is
-///   [`reentrant`](NamedLock::reentrant). On another connection it acquires another permit, so that sections inside
-///   each other may wait for each other until they time out.
-/// * MySQL finds no deadlock with a session that is first in line for a permit: it ends by a timeout. MariaDB may
-///   report a [`Deadlock`](NamedLockError::Deadlock), of this session or of one that waits for another lock, although
-///   another permit would become free.
-/// * A section that does not wait may take up to a second if a permit is free, but another section is just acquiring
-///   one and is slow. After that, it fails.
-/// * A client that is first in line and stops (`SIGSTOP`, a debugger) holds up those behind it, although a permit may
-///   be free.
-/// * A [`NamedLock`] of the same name is another lock.
+/// * **Every program must use the same number of permits.** If one program uses 3 and another uses 5, up to 5 sections
+///   run at once. The program with the smaller number logs a warning when it detects the mismatch.
+/// * A session can't add to the permits that it already holds for a name, so use [`permits`](Self::permits) to acquire
+///   several at once. A nested section on the same connection returns [`AlreadyHeld`](NamedLockError::AlreadyHeld),
+///   unless it needs only one permit and is [`reentrant`](NamedLock::reentrant). A nested section on another connection
+///   acquires an additional permit, so nested sections may wait for each other until they time out.
+/// * MySQL does not detect a deadlock that involves the session that is first in line for a permit, so such a deadlock
+///   ends with a timeout. MariaDB may report a [`Deadlock`](NamedLockError::Deadlock) even though another permit would
+///   have become free. That error can go to the session that waits for the permit, or to a session that waits for
+///   another lock.
+/// * A section with a timeout of zero may still wait for up to a second, and then fail. This happens if a permit is
+///   free, but another section is in the middle of acquiring a permit and is slow.
+/// * If the client that is first in line is paused, for example by `SIGSTOP` or a debugger, it blocks the clients
+///   behind it even if a permit is free.
+/// * Permits are independent of a [`NamedLock`] with the same name, so they don't exclude each other.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Permits {
     name: LockName,
@@ -85,7 +95,8 @@ impl Permits {
     /// The largest number of permits.
     pub const MAX_COUNT: u32 = family::MAX_SLOTS;
 
-    /// The largest number of characters of a name, which leaves room for what is added to it.
+    /// The maximum length of a name, in characters. It leaves room for the suffix that is appended to form the locks'
+    /// names.
     pub const MAX_NAME_CHARS: usize = family::MAX_NAME_CHARS;
 
     /// Creates permits with this name. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
@@ -119,18 +130,20 @@ impl Permits {
         Self { name: validate_static_name(name), count }
     }
 
-    /// Returns the lock of a section that acquires one permit.
+    /// Returns a lock that acquires one permit.
     ///
-    /// Its [`names`](NamedLock::names) are one name, `name:permit`, by which events and queues of a pool know it. A
-    /// guard's names are those that it holds, such as `name:permit#2`.
+    /// The returned lock's [`names`](NamedLock::names) contain the single name `name:permit`, which a pool uses for its
+    /// queue and its events. A guard instead reports the names of the locks that it actually holds, such as
+    /// `name:permit#2`.
     pub fn permit(&self) -> NamedLock {
         self.lock_for(1)
     }
 
-    /// Returns the lock of a section that acquires several permits, all or none: for work that weighs more.
+    /// Returns a lock that acquires `wanted` permits, either all of them or none. Use it for work that needs a larger
+    /// share of the resource.
     ///
-    /// Costs a round trip for each permit more than one. The section keeps its turn until it has all of them, so it is
-    /// not starved by sections that need fewer.
+    /// Each permit after the first costs one more round trip. The section stays first in line until it has all of its
+    /// permits, so sections that need fewer permits can't starve it.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -162,9 +175,9 @@ impl Permits {
     }
 }
 
-/// A lock that many sections share, or that one section has alone: a reader–writer lock.
+/// A reader–writer lock, which is either shared by many sections or held exclusively by one section.
 ///
-/// [`shared`](Self::shared) and [`exclusive`](Self::exclusive) are [`NamedLock`]s like any other.
+/// [`shared`](Self::shared) and [`exclusive`](Self::exclusive) each return an ordinary [`NamedLock`].
 ///
 /// ```no_run
 /// use diesel::MysqlConnection;
@@ -182,40 +195,45 @@ impl Permits {
 ///
 /// # How it works
 ///
-/// A lock of the name `index` is the named locks `index:shared#1` to `index:shared#64`, and `index:shared#wait`, the
-/// turnstile. A shared section is a [permit](Permits): it passes the turnstile and holds one of the 64. An exclusive
-/// section holds the turnstile, which lets nobody else in, and then waits until it holds all 64. All of them are served
-/// first come, first served: neither kind starves the other.
+/// A `SharedLock` named `index` consists of the 64 named locks `index:shared#1` to `index:shared#64`, and the
+/// [turnstile](Permits#how-it-works) `index:shared#wait`. A shared section works like a [permit](Permits): it passes
+/// the turnstile and holds one of the 64 locks. An exclusive section keeps the turnstile, so that no other section can
+/// enter, and then waits until it holds all 64 locks. Sections are served first come, first served, so neither kind
+/// starves the other.
 ///
 /// # What it costs
 ///
-/// A shared section that finds the lock free costs two round trips. An exclusive one costs 14: it acquires and releases
-/// ten locks in a statement. If it must wait, it costs some more, and waits in the server's queue only. So does a
-/// shared section, if the lock is held exclusively.
+/// If the lock is free, a shared section costs two round trips. An exclusive section costs 14, because each of its
+/// statements acquires or releases ten locks. An exclusive section that has to wait needs a few more round trips, but
+/// it waits in the server's queue and does not poll. A shared section also waits without polling while the lock is held
+/// exclusively.
 ///
 /// # What it does not promise
 ///
-/// * At most 64 sections share the lock. One more waits, and everything behind it.
-/// * There is no upgrade: an exclusive section inside a shared one, on the same connection, is
-///   [`AlreadyHeld`](NamedLockError::AlreadyHeld), at once. Two sections that both wait to upgrade would wait for each
-///   other. End the shared section, begin an exclusive one, and look again at what you have read. **In a pool, an
-///   exclusive section inside a shared one has another connection**: it waits for its own thread until the timeout, and
-///   everybody behind it waits, too.
-/// * If a client dies while it waits to be exclusive, those behind it wait for up to a second longer: the server
-///   notices it once a second.
-/// * There is no downgrade. Between an exclusive section and a shared one, another exclusive section may come.
-/// * [What permits do not promise](Permits#what-it-does-not-promise), but for their number, which is the same in all
-///   programs.
+/// * At most 64 sections can share the lock. A 65th section has to wait, and so does every section that arrives after
+///   it.
+/// * A shared lock can't be upgraded, because two sections that both tried to upgrade would wait for each other. An
+///   exclusive section that is nested in a shared section on the same connection returns
+///   [`AlreadyHeld`](NamedLockError::AlreadyHeld) at once. Instead, end the shared section, begin an exclusive section,
+///   and read your data again. **In a pool, the nested exclusive section gets a different connection.** It then waits
+///   for its own thread's shared section until the timeout, and blocks every section that arrives after it.
+/// * If a client dies while it waits for exclusive access, the clients behind it wait for up to a second longer,
+///   because the server checks for dead clients only once a second.
+/// * An exclusive lock can't be downgraded. If you end an exclusive section and begin a shared section, another
+///   exclusive section may run in between.
+/// * [The limits of permits](Permits#what-it-does-not-promise) also apply. The exception is that programs can't
+///   disagree about the number of permits, which is fixed for a `SharedLock`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SharedLock {
     name: LockName,
 }
 
 impl SharedLock {
-    /// How many sections share the lock at most.
+    /// The maximum number of sections that can share the lock.
     pub const MAX_SHARED: u32 = family::MAX_SLOTS;
 
-    /// The largest number of characters of a name, which leaves room for what is added to it.
+    /// The maximum length of a name, in characters. It leaves room for the suffix that is appended to form the locks'
+    /// names.
     pub const MAX_NAME_CHARS: usize = family::MAX_NAME_CHARS;
 
     /// Creates a lock with this name. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
@@ -238,12 +256,13 @@ impl SharedLock {
         Self { name: validate_static_name(name) }
     }
 
-    /// Returns the lock of a section that may run beside other shared ones, and beside no exclusive one.
+    /// Returns a lock for shared access. Its section can run at the same time as other shared sections, but never at
+    /// the same time as an exclusive section.
     pub fn shared(&self) -> NamedLock {
         self.lock_for(Wanted::Some(1))
     }
 
-    /// Returns the lock of a section that runs alone.
+    /// Returns a lock for exclusive access. Its section runs only while no other section holds this `SharedLock`.
     pub fn exclusive(&self) -> NamedLock {
         self.lock_for(Wanted::All)
     }
@@ -272,7 +291,8 @@ mod tests {
 
     use super::*;
 
-    /// Programs with different versions of this crate must exclude each other.
+    /// The locks' names and their order must never change, because programs that use different versions of this crate
+    /// must still exclude each other.
     #[test]
     fn the_names_of_the_locks_and_their_order_never_change() {
         let names = |lock: NamedLock| {

@@ -2,7 +2,7 @@
 
 use crate::{error::NamedLockError, lock::nonblocking::NamedLock, name::LockName, permits};
 
-/// A number of permits, like [`Permits`](permits::Permits), which says how they work.
+/// A semaphore for async connections. See the blocking [`Permits`](permits::Permits) for how permits work.
 ///
 /// ```no_run
 /// use diesel_async::AsyncMysqlConnection;
@@ -22,7 +22,7 @@ impl Permits {
     /// The largest number of permits.
     pub const MAX_COUNT: u32 = permits::Permits::MAX_COUNT;
 
-    /// The largest number of characters of a name.
+    /// The maximum length of a name, in characters.
     pub const MAX_NAME_CHARS: usize = permits::Permits::MAX_NAME_CHARS;
 
     /// Creates permits, like [`Permits::new`](permits::Permits::new).
@@ -44,12 +44,12 @@ impl Permits {
         Self(permits::Permits::from_static(name, count))
     }
 
-    /// Returns the lock of a section that acquires one permit.
+    /// Returns a lock that acquires one permit.
     pub fn permit(&self) -> NamedLock {
         self.0.permit().into()
     }
 
-    /// Returns the lock of a section that acquires several permits, all or none.
+    /// Returns a lock that acquires `wanted` permits, either all of them or none.
     ///
     /// # Errors
     ///
@@ -65,15 +65,15 @@ impl Permits {
     }
 }
 
-/// A lock that is shared or exclusive, like [`SharedLock`](permits::SharedLock), which says how it works.
+/// A reader–writer lock for async connections. See the blocking [`SharedLock`](permits::SharedLock) for how it works.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SharedLock(permits::SharedLock);
 
 impl SharedLock {
-    /// How many sections share the lock at most.
+    /// The maximum number of sections that can share the lock.
     pub const MAX_SHARED: u32 = permits::SharedLock::MAX_SHARED;
 
-    /// The largest number of characters of a name.
+    /// The maximum length of a name, in characters.
     pub const MAX_NAME_CHARS: usize = permits::SharedLock::MAX_NAME_CHARS;
 
     /// Creates a lock, like [`SharedLock::new`](permits::SharedLock::new).
@@ -95,12 +95,13 @@ impl SharedLock {
         Self(permits::SharedLock::from_static(name))
     }
 
-    /// Returns the lock of a section that may run beside other shared ones, and beside no exclusive one.
+    /// Returns a lock for shared access. Its section can run at the same time as other shared sections, but never at
+    /// the same time as an exclusive section.
     pub fn shared(&self) -> NamedLock {
         self.0.shared().into()
     }
 
-    /// Returns the lock of a section that runs alone.
+    /// Returns a lock for exclusive access. Its section runs only while no other section holds this `SharedLock`.
     pub fn exclusive(&self) -> NamedLock {
         self.0.exclusive().into()
     }

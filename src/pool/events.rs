@@ -1,4 +1,4 @@
-//! The events of sections, for metrics.
+//! The events that a pool reports about its sections, for collecting metrics.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -7,10 +7,12 @@ use crate::{error::NamedLockError, name::LockName};
 /// Receives the events of the sections of a [`NamedLockPool`](crate::pool::NamedLockPool). By default, every method
 /// does nothing.
 ///
-/// Methods are called on the thread of the section. Except in [`handle_waited`](Self::handle_waited), the section holds
-/// nothing any more, and the next thread may already have its turn. A panic in a method reaches the caller of the
-/// section, and leaves no lock behind. No end event is sent if the section panics. No event at all is sent if acquiring
-/// fails for any reason other than a timeout.
+/// Each method is called on the thread that runs the section. Only [`handle_waited`](Self::handle_waited) is called
+/// while the section holds its lock. During the other calls, the next thread may already be using the lock. If a method
+/// panics, the panic propagates to the caller of the section, and no lock is leaked.
+///
+/// If the section itself panics, no event reports its end. If acquiring the lock fails for any reason other than a
+/// timeout, no event is sent at all.
 ///
 /// ```
 /// use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,23 +32,23 @@ use crate::{error::NamedLockError, name::LockName};
 /// ```
 #[allow(unused_variables)]
 pub trait HandleLockEvent: fmt::Debug + Send + Sync + 'static {
-    /// A section has acquired its lock and is about to run its closure. **The lock is held during this call**, so be
-    /// quick.
+    /// Called when a section has acquired its lock and is about to run its closure. **The lock is held during this
+    /// call**, so return quickly.
     fn handle_waited(&self, event: WaitedEvent<'_>) {}
 
-    /// A section has ended, and held its lock to the end.
+    /// Called when a section has ended, and its lock was held until the end.
     fn handle_held(&self, event: HeldEvent<'_>) {}
 
-    /// A section has ended and handed off its lock to the next thread. Called in addition to
-    /// [`handle_held`](Self::handle_held).
+    /// Called when a section has ended and handed off its lock to the next thread. This call comes in addition to
+    /// [`handle_held`](Self::handle_held) or [`handle_lost`](Self::handle_lost).
     fn handle_handed_off(&self, event: HandedOffEvent<'_>) {}
 
-    /// A section did not get its lock in time, and its closure has not run. For `try_with_named_lock`, the lock was not
-    /// free.
+    /// Called when a section did not get its lock in time, so that its closure did not run. For `try_with_named_lock`,
+    /// this means that the lock was not free.
     fn handle_timed_out(&self, event: TimedOutEvent<'_>) {}
 
-    /// A section has run its closure, but has lost its lock or a transaction. Called instead of
-    /// [`handle_held`](Self::handle_held).
+    /// Called instead of [`handle_held`](Self::handle_held) when a section has run its closure, but has lost its lock
+    /// or a transaction.
     fn handle_lost(&self, event: LostEvent<'_>) {}
 }
 
@@ -78,31 +80,33 @@ pub struct NopLockEventHandler;
 
 impl HandleLockEvent for NopLockEventHandler {}
 
-/// The parts of the time until the grant.
+/// Reports how long a section waited for its lock, broken down by where it waited.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct WaitedEvent<'a> {
     /// The section's locks.
     pub names: &'a [LockName],
-    /// The time behind other threads of this process, without a connection.
+    /// The time spent queuing behind other threads of this process, without a connection.
     pub in_queue: Duration,
-    /// The wait for a connection of the pool. Zero if the connection came with the lock, by a hand-off.
+    /// The time spent waiting for a connection from the pool. Zero if the previous section handed off its connection
+    /// together with the lock.
     pub in_checkout: Duration,
-    /// The wait for the server's grant. Zero if the lock came by a hand-off.
+    /// The time spent waiting for the server to grant the lock. Zero if the previous section handed off the lock.
     pub on_server: Duration,
 }
 
-/// The time for which a lock was held.
+/// Reports how long a section held its lock.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct HeldEvent<'a> {
     /// The section's locks.
     pub names: &'a [LockName],
-    /// The time from the grant to the end that the server has confirmed.
+    /// The time from when the section got the lock until the section ended. The server has confirmed that the lock was
+    /// held throughout.
     pub held: Duration,
 }
 
-/// A lock that was handed off to the next thread of this process without a release.
+/// Reports that a lock was handed off to the next thread of this process without being released.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct HandedOffEvent<'a> {
@@ -112,18 +116,19 @@ pub struct HandedOffEvent<'a> {
     pub count: u32,
 }
 
-/// A lock that was not acquired in time.
+/// Reports that a lock was not acquired in time.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct TimedOutEvent<'a> {
     /// The section's locks.
     pub names: &'a [LockName],
-    /// The error that the caller gets, or would get: [`Timeout`](NamedLockError::Timeout), which says where the time
-    /// went, or [`NoConnection`](NamedLockError::NoConnection).
+    /// The error that the caller gets, or would get if it had not used a `try_` method. This is either
+    /// [`Timeout`](NamedLockError::Timeout), which reports where the time was spent, or
+    /// [`NoConnection`](NamedLockError::NoConnection).
     pub error: &'a NamedLockError,
 }
 
-/// A lock that was not confirmed to be held to the end.
+/// Reports that a section's lock could not be confirmed as held until the section's end.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct LostEvent<'a> {

@@ -1,4 +1,5 @@
-//! The decisions and events that blocking and async pools share.
+//! The logic that blocking and async pools share: the rules for hand-offs, the accounting of wait times, and the
+//! reporting of events.
 
 use std::{
     error::Error,
@@ -18,7 +19,8 @@ use crate::{
     time::Deadline,
 };
 
-/// The options of a pool's queue.
+/// The options of a `NamedLockPool`: the limits on hand-offs, and the event handler. The methods of
+/// `NamedLockPoolBuilder` document each option.
 pub(crate) struct HandOffs {
     pub(crate) max: u32,
     pub(crate) max_time: Duration,
@@ -26,7 +28,7 @@ pub(crate) struct HandOffs {
     pub(crate) event_handler: Box<dyn HandleLockEvent>,
 }
 
-/// The hand-offs of a lock since the server granted it.
+/// Tracks when the server granted a lock, and how often the lock has been handed off since then.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HandOffCount {
     granted_at: Instant,
@@ -34,7 +36,7 @@ pub(crate) struct HandOffCount {
 }
 
 impl HandOffCount {
-    /// Starts with the server's grant.
+    /// Starts counting. Call this when the server has just granted the lock.
     pub(crate) fn new() -> Self {
         Self { granted_at: Instant::now(), hand_offs: 0 }
     }
@@ -44,7 +46,7 @@ impl HandOffCount {
     }
 }
 
-/// The parts of the time that a section has waited.
+/// The time that a section has spent waiting in the in-process queue and for a connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct WaitTimes {
     pub(crate) in_queue: Duration,
@@ -61,6 +63,7 @@ impl WaitTimes {
         NamedLockError::NoConnection { name: name.clone(), waited: deadline.elapsed(), in_queue: self.in_queue, source }
     }
 
+    /// Stores these wait times in `error` if it is a `Timeout`. Returns any other error unchanged.
     pub(crate) fn add_to(self, mut error: NamedLockError) -> NamedLockError {
         if let NamedLockError::Timeout { in_queue, in_checkout, .. } = &mut error {
             (*in_queue, *in_checkout) = (self.in_queue, self.in_checkout);
@@ -69,13 +72,14 @@ impl WaitTimes {
     }
 }
 
-/// Returns how long a checkout may take. A section that does not wait for the lock still waits for a connection, as
-/// long as its pool does.
+/// Returns how long a checkout may take. A section with a timeout of zero does not wait for the lock, but still waits
+/// up to `pool_timeout` for a connection.
 pub(crate) fn checkout_limit(deadline: Deadline, pool_timeout: Duration) -> Duration {
     if deadline.waits() { deadline.at_most(pool_timeout) } else { pool_timeout }
 }
 
-/// The turn did not come in time. `holder` is the session that holds the lock in the current turn.
+/// Returns the error for a section that timed out in the in-process queue. `holder` is the id of the session that holds
+/// the lock for the section at the front of the queue.
 pub(crate) fn timed_out_in_queue(name: &LockName, deadline: Deadline, holder: Option<u64>) -> NamedLockError {
     let waited = deadline.elapsed();
     NamedLockError::Timeout {
@@ -97,13 +101,14 @@ impl HandOffs {
         }
     }
 
-    /// Whether a section can take part in hand-offs.
+    /// Returns whether a section with this lock and request can give and receive hand-offs.
     pub(crate) fn applies_to(&self, lock: &NamedLock, request: &Request) -> bool {
         let is_single_lock = lock.names().len() == 1 && request.slots.is_none();
         is_single_lock && !request.reentrant && request.idle_limit.is_none() && self.max > 0
     }
 
-    /// Whether the lock may be handed off once more before it is the turn of other processes.
+    /// Returns whether the limits allow one more hand-off. If they don't, the lock must be released so that other
+    /// processes can acquire it.
     pub(crate) fn allows_another(&self, count: HandOffCount) -> bool {
         count.hand_offs < self.max && count.granted_at.elapsed() < self.max_time
     }
@@ -120,6 +125,8 @@ impl HandOffs {
         }
     }
 
+    /// Reports the end of a section to the event handler. If the section handed off its lock, `handed_off` is the
+    /// number of hand-offs since the server granted the lock.
     pub(crate) fn report_end<T>(&self, names: &[LockName], section: &Section<T>, handed_off: Option<u32>) {
         match &section.error {
             Some(error) => self.event_handler.handle_lost(LostEvent { names, error }),

@@ -1,36 +1,40 @@
-//! Sections that have handed off their lock, and wait for the proof that they held it to the end. Model-checked by
-//! `tests/models/queue`.
+//! The bookkeeping for group confirmation, in which a section hands off its lock first, and then waits for proof that
+//! the lock was held until the section's end. This file is model-checked by `tests/models/queue`.
 //!
-//! A lock that is handed off from section to section is held by one session, which acquires it once. If the server says
-//! that this session holds the lock, then the session has held it since the grant. So one response proves all hand-offs
-//! before it.
+//! While a lock is handed off from section to section, it stays with one session, which acquired it only once. If the
+//! server reports that this session holds the lock, the session must therefore have held the lock ever since the grant.
+//! So one response *proves* all earlier hand-offs.
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 
-/// The hand-offs of a lock since the server granted it. The section that holds the lock owns this value. When it is
-/// dropped, unproven hand-offs can never be proven.
+/// The hand-offs of one lock since the server granted it. The group is owned by the section that currently holds the
+/// lock. Once the group is dropped, its unproven hand-offs can no longer be proven.
+///
+/// `S` identifies the session that holds the lock.
 pub(crate) struct Group<S>(Arc<Shared<S>>);
 
-/// A section that has handed off the lock.
+/// The handle with which a section that has handed off its lock waits for the proof.
 pub(crate) struct Member<S> {
     group: Arc<Shared<S>>,
-    /// The number of sections that have handed off the lock, this one included.
+    /// This member's position in the order in which the members joined the group, starting at 1.
     number: u32,
 }
 
 struct Shared<S> {
     state: Mutex<State>,
+    /// Wakes the members when hand-offs are proven or the group ends.
     decided: Condvar,
     holder: S,
 }
 
 struct State {
+    /// The number of members that have joined the group.
     joined: u32,
-    /// The number of sections that are proven to have held the lock to their end: a prefix.
+    /// The members up to and including this number are proven to have held the lock until their sections ended.
     proven: u32,
-    /// The lock may be free although it was not lost.
+    /// Whether the release of the lock has begun. From then on, finding the lock free does not mean that it was lost.
     is_releasing: bool,
-    /// Nothing more can be proven.
+    /// Whether the group has ended, after which no further hand-off can be proven.
     has_ended: bool,
 }
 
@@ -40,34 +44,38 @@ impl<S> Group<S> {
         Self(Arc::new(Shared { state, decided: Condvar::new(), holder }))
     }
 
-    /// Called before the lock is handed off without a query to the server.
+    /// Adds a member to the group. A section calls this before it hands off the lock without querying the server.
     pub(crate) fn join(&self) -> Member<S> {
         let mut state = lock(&self.0.state);
         state.joined += 1;
         Member { group: self.0.clone(), number: state.joined }
     }
 
-    /// The number of sections that wait for a proof.
+    /// Returns the number of members that are still waiting for a proof.
     pub(crate) fn unproven(&self) -> u32 {
         let state = lock(&self.0.state);
         state.joined - state.proven
     }
 
-    /// Called when the server has said that the session holds the lock, or held it until the release that the server
-    /// has just confirmed.
+    /// Marks all hand-offs so far as proven. Call this when the server has confirmed that the session holds the lock,
+    /// or that the session held the lock until it was released.
     pub(crate) fn prove(&self) {
         let state = lock(&self.0.state);
         let joined = state.joined;
         self.0.prove(state, joined);
     }
 
-    /// Called before the lock is released.
+    /// Records that the lock is about to be released, so that a member that finds the lock free does not report it as
+    /// lost.
     pub(crate) fn announce_release(&self) {
         lock(&self.0.state).is_releasing = true;
     }
 
-    /// Ends the group when the lock was released. `was_held`: whether the server has confirmed that it was held until
-    /// then. To be called before the session can acquire the lock anew, which would prove nothing.
+    /// Ends the group after the lock was released. If the server confirmed that the lock `was_held` until the release,
+    /// all hand-offs are proven.
+    ///
+    /// Call this before the session can acquire the lock again. Otherwise a member could mistake the new acquisition
+    /// for proof that the lock was held all along.
     pub(crate) fn end(self, was_held: bool) {
         if was_held {
             self.prove();
@@ -87,8 +95,8 @@ impl<S> Member<S> {
         &self.group.holder
     }
 
-    /// Waits until it is known whether the lock was held to the end. Returns `Some(false)` if that can no longer be
-    /// proven, and `None` if it is not known at the deadline.
+    /// Waits for proof that the lock was held until the end of this member's section. Returns `Some(true)` if that is
+    /// proven, `Some(false)` if it can no longer be proven, and `None` if it is still unknown at the deadline.
     pub(crate) fn wait(&self, deadline: Deadline) -> Option<bool> {
         let mut state = lock(&self.group.state);
         let mut timed_out = false;
@@ -106,14 +114,18 @@ impl<S> Member<S> {
         }
     }
 
-    /// Called when the server has said, after this section's end, that the session holds the lock. After the end of the
-    /// group that proves nothing: the session may have acquired the lock anew.
+    /// Marks the hand-offs of this member and of all earlier members as proven. Call this when a query that was sent
+    /// after the end of this member's section shows that the session holds the lock.
+    ///
+    /// Does nothing once the group has ended, because the session may have acquired the lock again since then.
     pub(crate) fn prove(&self) {
         self.group.prove(lock(&self.group.state), self.number);
     }
 
-    /// Called when the server has said, after this section's end, that the session does not hold the lock. Unless it
-    /// was released, it is lost.
+    /// Ends the group because the lock is lost. Call this when a query that was sent after the end of this member's
+    /// section shows that the session does not hold the lock.
+    ///
+    /// Does nothing if a release was announced, because the lock may then be free without having been lost.
     pub(crate) fn disprove(&self) {
         let mut state = lock(&self.group.state);
         state.has_ended |= !state.is_releasing;

@@ -1,5 +1,6 @@
-//! The queue of this process for each key: first come, first served. No SQL, no Diesel. Model-checked by
-//! `tests/models/queue`.
+//! A first-come, first-served queue with one line for each key. The parent module defines the terms.
+//!
+//! This file uses neither SQL nor Diesel, and is model-checked by `tests/models/queue`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -8,18 +9,21 @@ use std::{
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, ThreadId, current, has_passed, lock, wait};
 
-/// One line for each key. The owner of the turn may pass a hand-off to the next entry. A clone is the same queue.
+/// A queue with one line of waiters for each key of type `K`. When a turn ends, its owner may pass a value of type `H`,
+/// the hand-off, to the next waiter. Clones share the same queue.
 pub(crate) struct Queue<K, H, W: WaiterKind = Threads>(Arc<Mutex<Lines<K, H, W>>>);
 
-/// An entry of a line, which can be called.
+/// The kind of waiter that a queue serves: threads or async tasks.
 pub(crate) trait WaiterKind {
+    /// Identifies a waiter, for deadlock detection.
     type Id: Copy + Eq;
+    /// The primitive on which a waiter sleeps until it gets the turn.
     type Notifier;
 
     fn wake(notifier: &Self::Notifier);
 }
 
-/// A thread in line blocks.
+/// The kind of waiter that is a thread, which blocks on a condition variable.
 pub(crate) struct Threads;
 
 impl WaiterKind for Threads {
@@ -32,22 +36,26 @@ impl WaiterKind for Threads {
 }
 
 struct Lines<K, H, W: WaiterKind> {
-    /// Only lines that are not empty. Each thread is in a line at most once.
+    /// The line of each key whose turn currently has an owner. Each thread appears in a line at most once.
     by_key: HashMap<K, Line<H, W>>,
-    /// The ticket of the newest entry. Tickets order the entries, and tell a turn from a later one.
+    /// The most recently issued ticket. Tickets increase, so they order the waiters and distinguish a turn from later
+    /// turns for the same key.
     last_ticket: u64,
 }
 
+/// The current turn for one key, and the waiters that queue for the next turns.
 struct Line<H, W: WaiterKind> {
-    /// The thread whose turn it is. `None` if the turn may move between threads.
+    /// The thread that owns the turn. `None` if the turn was detached, so that it may move between threads.
     owner: Option<W::Id>,
+    /// The ticket of the current turn.
     ticket: u64,
-    /// When the next entry may take the turn away, because its owner seems to hang.
+    /// The time after which the owner is presumed to hang, so that the next waiter may take over the turn.
     expiry: Option<Deadline>,
-    /// The session that holds the lock in this turn. `None` until it has acquired the lock.
+    /// The id of the session that holds the lock in this turn. `None` until the turn's owner has acquired the lock.
     holder: Option<u64>,
-    /// Passed to the new owner of the turn, who has not picked it up yet.
+    /// The hand-off from the previous owner, stored here until the new owner wakes up and takes it.
     hand_off: Option<H>,
+    /// The waiters, ordered by ticket. The owner of the turn is not among them.
     waiting: BTreeMap<u64, Waiter<W>>,
 }
 
@@ -57,20 +65,20 @@ struct Waiter<W: WaiterKind> {
     notifier: Arc<W::Notifier>,
 }
 
-/// The reason why there is no turn.
+/// The reason why a thread did not get the turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoTurn {
     /// The turn did not come in time.
     TimedOut,
-    /// This same thread already has the turn.
+    /// The calling thread already owns the turn.
     OwnTurn,
-    /// The current owner is waiting, directly or indirectly, for a turn that this thread owns.
+    /// The turn's owner is waiting, directly or indirectly, for another turn that the calling thread owns.
     Deadlock,
 }
 
 impl<K: Eq + Hash + Clone, H> Queue<K, H> {
-    /// Waits for the turn, with which a hand-off may come. `takes_hand_off` says whether this thread can use a
-    /// hand-off.
+    /// Blocks until the calling thread gets the turn for `key`. Returns the turn, together with the hand-off if the
+    /// previous owner passed one. The thread receives a hand-off only if `takes_hand_off` is set.
     pub(crate) fn enter(
         &self,
         key: &K,
@@ -92,7 +100,8 @@ impl<K: Eq + Hash + Clone, H> Queue<K, H> {
             lines = guard;
             lines.end_expired_turn(key);
             let line = lines.line(key);
-            // Checked first: a thread that is called at the last moment has the turn, and must use it or pass it on.
+            // Check for the turn before the timeout. A thread that was given the turn at the last moment already owns
+            // it, and must either use it or pass it on.
             if line.ticket == ticket {
                 return Ok((Turn::new(self, key, ticket), line.hand_off.take()));
             }
@@ -109,7 +118,8 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Queue<K, H, W> {
         Self(Arc::new(Mutex::new(Lines { by_key: HashMap::new(), last_ticket: 0 })))
     }
 
-    /// Takes the turn if it is free. Otherwise takes a place in line, which is called by `notifier`.
+    /// Returns the turn if it is free. Otherwise joins the line without blocking, and returns the [`Entry`] as the
+    /// error. `notifier` is then woken when the entry gets the turn.
     pub(crate) fn enqueue(
         &self,
         key: &K,
@@ -126,17 +136,18 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Queue<K, H, W> {
         Err(Entry { queue: self.clone(), key: key.clone(), ticket, has_left: false })
     }
 
-    /// Returns the session that holds the lock in the current turn, if there is one.
+    /// Returns the id of the session that holds the lock in the current turn for `key`, if the turn's owner has
+    /// recorded one.
     pub(crate) fn holder(&self, key: &K) -> Option<u64> {
         lock(&self.0).by_key.get(key)?.holder
     }
 
-    /// The number of entries that wait for the turn.
+    /// Returns the number of waiters for `key`, not counting the owner of the turn.
     pub(crate) fn waiting(&self, key: &K) -> usize {
         lock(&self.0).by_key.get(key).map_or(0, |line| line.waiting.len())
     }
 
-    /// The number of entries that wait, for all keys together.
+    /// Returns the number of waiters for all keys together.
     pub(crate) fn total_waiting(&self) -> usize {
         lock(&self.0).by_key.values().map(|line| line.waiting.len()).sum()
     }
@@ -149,7 +160,7 @@ impl<K, H, W: WaiterKind> Clone for Queue<K, H, W> {
 }
 
 impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
-    /// If the line is empty, the turn comes at once.
+    /// Gives the turn for `key` to `owner` if nobody has it. Returns whether `owner` got the turn.
     fn try_start_turn(&mut self, key: &K, owner: W::Id, ticket: u64) -> bool {
         let free = !self.by_key.contains_key(key);
         if free {
@@ -171,6 +182,7 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
         self.last_ticket
     }
 
+    /// Returns the line for `key`, provided that its current turn is still the one with this `ticket`.
     fn line_of_turn(&mut self, key: &K, ticket: u64) -> Option<&mut Line<H, W>> {
         self.by_key.get_mut(key).filter(|line| line.ticket == ticket)
     }
@@ -185,7 +197,8 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
         self.by_key.get_mut(key).expect("a line stays while it has an entry")
     }
 
-    /// Gives the turn to the next entry, and returns it to be notified. Removes the line if it is empty.
+    /// Gives the turn to the next waiter, and returns that waiter's notifier for the caller to wake. If there is no
+    /// waiter, removes the line.
     fn advance_turn(&mut self, key: &K, hand_off: Option<H>) -> Option<Arc<W::Notifier>> {
         let line = self.line(key);
         let Some((ticket, next)) = line.waiting.pop_first() else {
@@ -200,17 +213,20 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Lines<K, H, W> {
         Some(next.notifier)
     }
 
+    /// Returns an error if the thread `me` would wait for itself, directly or through other threads, by joining the
+    /// line for `key`.
     fn check_for_deadlock(&mut self, key: &K, me: W::Id) -> Result<(), NoTurn> {
         let mut blocker = self.line(key).owner;
         if blocker == Some(me) {
             return Err(NoTurn::OwnTurn);
         }
-        // Most threads have no turn at all, so no thread waits for them.
+        // A thread that owns no turn can't be part of a deadlock, because no other thread waits for it. This is the
+        // common case.
         if self.by_key.values().all(|line| line.owner != Some(me)) {
             return Ok(());
         }
-        // This ends, because a thread waits in one line at most, and the threads that are already in line are in no
-        // deadlock.
+        // Follow the chain from each turn's owner to the line in which that owner waits. The loop terminates because a
+        // thread waits in at most one line, and the threads that are already waiting form no cycle.
         while let Some(line) = blocker.and_then(|id| self.by_key.values().find(|line| line.has_waiter(id))) {
             blocker = line.owner;
             if blocker == Some(me) {
@@ -231,8 +247,10 @@ impl<H, W: WaiterKind> Line<H, W> {
     }
 }
 
-/// A place in line. If it is dropped, it leaves the line. If its turn had already come, the next entry gets the turn,
-/// with the hand-off.
+/// A waiter's position in a line, returned by [`Queue::enqueue`].
+///
+/// Dropping the entry removes the waiter from the line. If the waiter had already been given the turn, the turn goes to
+/// the next waiter, together with any hand-off that the next waiter accepts.
 pub(crate) struct Entry<K: Eq + Hash + Clone, H, W: WaiterKind> {
     queue: Queue<K, H, W>,
     key: K,
@@ -241,12 +259,14 @@ pub(crate) struct Entry<K: Eq + Hash + Clone, H, W: WaiterKind> {
 }
 
 impl<K: Eq + Hash + Clone, H, W: WaiterKind> Entry<K, H, W> {
-    /// Returns the turn if it has come, with the hand-off that may come with it. Otherwise leaves the line.
+    /// Returns the turn and any hand-off if this waiter has been given the turn. Otherwise leaves the line and returns
+    /// `None`.
     pub(crate) fn take_turn(mut self) -> Option<(Turn<K, H, W>, Option<H>)> {
         self.take_turn_or_leave()
     }
 
-    /// In one step, so that no hand-off is passed to an entry that gives up.
+    /// Takes the turn if this waiter has been given it, and otherwise leaves the line. The mutex stays locked between
+    /// the check and the removal, so that no hand-off can be passed to a waiter that has decided to leave.
     fn take_turn_or_leave(&mut self) -> Option<(Turn<K, H, W>, Option<H>)> {
         self.has_left = true;
         let mut lines = lock(&self.queue.0);
@@ -266,14 +286,16 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Drop for Entry<K, H, W> {
         }
         let Some((turn, Some(hand_off))) = self.take_turn_or_leave() else { return };
         if let Err((turn, hand_off)) = turn.pass(hand_off) {
-            // The next entry, if any, acquires the lock, so the lock must be free.
+            // The next waiter, if there is one, will acquire the lock from the server. So drop the hand-off, which
+            // frees the lock, before ending the turn.
             drop(hand_off);
             drop(turn);
         }
     }
 }
 
-/// The turn. When it is dropped, also by a panic, the next entry gets it.
+/// The right to acquire and hold the lock for one key. When this value is dropped, even during a panic, the next waiter
+/// gets the turn.
 #[must_use = "a turn that is dropped has ended"]
 pub(crate) struct Turn<K: Eq + Hash + Clone, H, W: WaiterKind = Threads> {
     queue: Queue<K, H, W>,
@@ -287,27 +309,31 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Turn<K, H, W> {
         Self { queue: queue.clone(), key: key.clone(), ticket, ended: false }
     }
 
-    /// From now on, the turn belongs to no thread, and may move between threads. No thread is refused because of it.
+    /// Detaches the turn from its thread, so that it may move between threads. Deadlock detection ignores a detached
+    /// turn.
     pub(crate) fn detach(&self) {
         self.with_line(|line| line.owner = None);
     }
 
-    /// Sets the session that holds the lock, for the errors of those who wait. The turn no longer expires.
+    /// Records the session that now holds the lock, so that waiters can name it in their timeout errors. Also clears
+    /// the turn's expiry.
     pub(crate) fn set_holder(&self, session: u64) {
         self.with_line(|line| (line.holder, line.expiry) = (Some(session), None));
     }
 
-    /// Returns `None` if the turn has expired and was taken away.
+    /// Calls `access` with this turn's line. Returns `None` instead if this turn has expired and was taken away.
     fn with_line<T>(&self, access: impl FnOnce(&mut Line<H, W>) -> T) -> Option<T> {
         lock(&self.queue.0).line_of_turn(&self.key, self.ticket).map(access)
     }
 
-    /// Whether there is a next entry that can use a hand-off. It may leave at any time.
+    /// Returns whether there is a next waiter that accepts a hand-off. That waiter may leave at any time, so
+    /// [`pass`](Self::pass) can still fail.
     pub(crate) fn can_pass(&self) -> bool {
         self.with_line(|line| line.next_takes_hand_off()) == Some(true)
     }
 
-    /// Ends the turn and passes the hand-off to the next entry. If there is none that can use it, returns both.
+    /// Ends the turn and passes `hand_off` to the next waiter. Gives back the turn and the hand-off if there is no next
+    /// waiter, if that waiter accepts no hand-off, or if this turn was taken away.
     pub(crate) fn pass(mut self, hand_off: H) -> Result<(), (Self, H)> {
         let mut lines = lock(&self.queue.0);
         if !lines.line_of_turn(&self.key, self.ticket).is_some_and(|line| line.next_takes_hand_off()) {
@@ -323,13 +349,13 @@ impl<K: Eq + Hash + Clone, H, W: WaiterKind> Turn<K, H, W> {
 }
 
 impl<K: Eq + Hash + Clone, H> Turn<K, H> {
-    /// Lets the next thread take the turn away after this time. That is safe, since the server still decides who holds
-    /// the lock.
+    /// Allows the next thread to take over the turn once `expiry` has passed. Mutual exclusion is not at risk, because
+    /// the server still decides who holds the lock.
     pub(crate) fn expire_at(&self, expiry: Deadline) {
         self.with_line(|line| line.expiry = Some(expiry));
     }
 
-    /// Whether this thread has no other turn.
+    /// Returns whether the calling thread owns no turn other than this one.
     pub(crate) fn is_only_turn_of_thread(&self) -> bool {
         let me = Some(current().id());
         lock(&self.queue.0).by_key.iter().all(|(key, line)| line.owner != me || *key == self.key)

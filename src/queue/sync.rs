@@ -1,4 +1,5 @@
-//! The primitives of the queue. Its model (`tests/models/queue`) replaces them by loom's.
+//! The synchronization primitives of the queue. The model tests in `tests/models/queue` replace this module with one
+//! that is based on loom.
 
 use std::{
     sync::PoisonError,
@@ -9,15 +10,17 @@ pub(super) use std::{
     thread::{ThreadId, current},
 };
 
-/// Until when to wait. `None` means for ever.
+/// The time at which a wait ends. `None` means that the wait has no limit.
 pub(super) type Deadline = Option<Instant>;
 
 pub(super) fn has_passed(deadline: Deadline) -> bool {
     deadline.is_some_and(|deadline| deadline <= Instant::now())
 }
 
-/// Waits for a notice, and for a second at most, since nothing announces that a turn has expired. Returns `true` if the
-/// deadline has passed.
+/// Waits on `condvar`, and returns the guard together with whether the deadline has passed.
+///
+/// The wait lasts at most one second. Waiters are not notified when a turn expires, so they have to wake up
+/// periodically to check for that.
 pub(super) fn wait<'m, T>(
     condvar: &Condvar,
     guard: MutexGuard<'m, T>,
@@ -29,7 +32,8 @@ pub(super) fn wait<'m, T>(
     (guard, has_passed(deadline))
 }
 
-/// Nothing panics under the mutex. Even if it did, what it protects would still be consistent.
+/// Locks the mutex and ignores poisoning. No code panics while it holds one of the queue's mutexes, and the protected
+/// state would be consistent even after a panic.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

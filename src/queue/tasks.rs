@@ -1,4 +1,4 @@
-//! The queue for tasks.
+//! Waiting in the queue from an async task.
 
 use std::{hash::Hash, sync::Arc};
 
@@ -7,10 +7,10 @@ use tokio::{sync::Notify, time::timeout_at};
 use super::line::{Queue, Turn, WaiterKind};
 use crate::time::Deadline;
 
-/// A task in line awaits its turn, and leaves the line if its future is dropped.
+/// The kind of waiter that is an async task. A task awaits its turn, and leaves the line if its future is dropped.
 ///
-/// Each entry is independent: a task may run several sections concurrently, so one of them does not necessarily wait
-/// for another.
+/// Tasks have no ids, so the queue detects no deadlocks among them. A task may run several sections concurrently, so a
+/// task that waits for a turn that it already owns is not necessarily deadlocked.
 pub(crate) struct Tasks;
 
 impl WaiterKind for Tasks {
@@ -22,7 +22,8 @@ impl WaiterKind for Tasks {
     }
 }
 
-/// Waits for the turn, with which a hand-off may come. Returns `None` if it did not come in time.
+/// Waits for the turn for `key`. Returns the turn, together with the hand-off if the previous owner passed one. Returns
+/// `None` if the turn did not come before the deadline.
 pub(crate) async fn enter<K: Eq + Hash + Clone, H>(
     queue: &Queue<K, H, Tasks>,
     key: &K,
@@ -40,6 +41,6 @@ pub(crate) async fn enter<K: Eq + Hash + Clone, H>(
         }
         None => notifier.notified().await,
     }
-    // Also if time is up: a task that is called at the last moment has the turn.
+    // Check for the turn even after a timeout, because the task may have been given the turn at the last moment.
     entry.take_turn()
 }

@@ -1,4 +1,4 @@
-//! A manager that cleans up what raw SQL has left in pooled connections.
+//! An r2d2 manager that cleans up the locks and transactions that raw SQL has left in pooled connections.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,18 +17,20 @@ use crate::{
     },
 };
 
-/// An r2d2 manager that leaves no named lock, and no transaction begun by raw SQL, in the connections of its pool.
+/// An r2d2 manager that releases leftover named locks, and rolls back transactions begun by raw SQL, whenever a
+/// connection returns to the pool.
 ///
-/// The sections of this crate leave nothing behind. But an application's own `GET_LOCK`, its `batch_execute("BEGIN")`,
-/// and a panic that it catches may. r2d2 checks only what Diesel knows. So the next checkout may get a connection with
-/// another caller's lock and transaction.
+/// This crate's sections clean up after themselves. But your application may leave a lock or a transaction behind
+/// through its own `GET_LOCK`, through `batch_execute("BEGIN")`, or by catching a panic. r2d2 checks only the state
+/// that Diesel tracks, so the next checkout may get a connection that still has another caller's lock and transaction.
 ///
-/// With this manager, each check-in releases all locks of the session and rolls back what is open. What was found is
-/// logged at `warn`, with the connection's id. If that fails, the pool closes the connection, which has the same
-/// effect.
+/// With this manager, each check-in releases all locks of the session and rolls back any open transaction. If there was
+/// anything to clean up, it is logged at `warn`, with the connection's id. If the cleanup fails, the pool closes the
+/// connection, which also frees the locks and rolls back.
 ///
-/// It wraps the manager of any Diesel connection to MySQL (5.7.20 or later) or MariaDB (10.5.2 or later). Older servers
-/// have no `RELEASE_ALL_LOCKS`, so that every connection would be closed.
+/// `CleanSessions` can wrap the manager of any Diesel connection to MySQL (5.7.20 or later) or MariaDB (10.5.2 or
+/// later). Older servers lack `RELEASE_ALL_LOCKS`, so the cleanup would always fail and every connection would be
+/// closed.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -50,19 +52,22 @@ use crate::{
 ///
 /// # What it costs
 ///
-/// Each check-in costs one round trip on MariaDB, and two on MySQL, which has no variable that says whether a
-/// transaction is open. The thread that drops the connection waits for them. There is no round trip if the connection
-/// is closed anyway: because Diesel says that it is broken, or because its thread panics.
+/// Each check-in costs one round trip on MariaDB. It costs two on MySQL, which has no variable that shows whether a
+/// transaction is open. The thread that drops the connection waits for these round trips. They are skipped if the pool
+/// closes the connection anyway, because Diesel reports it as broken or because the thread is panicking.
 ///
 /// # What it does not promise
 ///
-/// * The server says how many locks it has released, not which ones. A lock that was acquired twice counts twice.
-/// * A connection that never returns (`mem::forget`, a thread that hangs) is not cleaned. Nor is one that a
-///   [`NamedLockPool`](super::NamedLockPool) hands off with its lock, until it returns.
-/// * Everything else in a session stays: variables, also `autocommit = 0` (what it has begun is rolled back), temporary
-///   tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK`, backup locks. The guide on pools says what ends them.
-/// * Diesel's test transactions (`TestCustomizer`) are kept open. What raw SQL begins inside a test transaction is not
-///   noticed.
+/// * The log shows how many locks were released but not their names, because the server reports only a count. A lock
+///   that was acquired twice counts twice.
+/// * A connection is cleaned only when it returns to the pool. That never happens if it is passed to `mem::forget` or
+///   its thread hangs. A hand-off within a [`NamedLockPool`](super::NamedLockPool) does not return the connection to
+///   the pool either.
+/// * All other session state remains: variables, temporary tables, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK` and
+///   backup locks. `autocommit = 0` remains set too, although the transaction that it began is rolled back. The [guide
+///   on pools](crate::docs::pools) explains how to clear such state.
+/// * Diesel's test transactions (`TestCustomizer`) are kept open. A transaction that raw SQL begins inside a test
+///   transaction is not detected.
 #[derive(Debug, Clone)]
 pub struct CleanSessions<M> {
     manager: M,
@@ -91,16 +96,19 @@ where
         self.manager.is_valid(conn)
     }
 
-    /// r2d2 calls this at check-in.
+    /// Cleans the session, and returns whether the pool must close the connection. r2d2 calls this method at check-in.
     fn has_broken(&self, conn: &mut Self::Connection) -> bool {
-        // A panic of a hook of the application here would permanently cost the pool this slot.
+        // The cleanup runs the application's `Instrumentation`, which may panic. Catch the panic, because the pool
+        // would otherwise permanently lose the capacity for this connection.
         self.manager.has_broken(conn) || !matches!(catch_unwind(AssertUnwindSafe(|| try_clean(conn))), Ok(true))
     }
 }
 
+/// Releases the session's locks and rolls back its transaction. Returns whether the connection can be reused.
 fn try_clean<C: AnyConnection>(conn: &mut C) -> bool {
     if !matches!(status::depth(conn), Ok(0)) {
-        // Otherwise Diesel would continue with a transaction that no longer exists.
+        // Diesel believes that a transaction is open, or can't tell. Discard the connection, because after a rollback
+        // by raw SQL, Diesel would continue with a transaction that no longer exists.
         return false;
     }
     let keep_transaction = status::is_in_test_transaction(conn);

@@ -1,4 +1,4 @@
-//! The guard of a pool: a value that holds a lock and owns a connection of the pool.
+//! `PooledGuard`, which holds a lock and owns a connection of the pool.
 
 use std::{
     fmt,
@@ -28,21 +28,22 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::NamedLockGuard), which says what
-/// happens when it is dropped, and what it does not promise. But when it is released, it hands off the lock to the next
-/// thread in the queue, as a section does, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow
-/// it.
+/// Returned by [`NamedLockPool::acquire`]. This guard behaves like [`NamedLockGuard`](crate::NamedLockGuard), whose
+/// documentation explains what happens on drop and what a guard does not promise. The difference is that releasing a
+/// `PooledGuard` hands off the lock to the next thread in the queue, if the pool's
+/// [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct PooledGuard<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// `None` once it is released.
+    /// `None` once the guard has been released.
     pooled: Option<PooledLock<M>>,
     locks: NamedLockPool<M>,
     lock: NamedLock,
-    /// Its turns, once it was kept alive. They end with the guard, or if the thread that pings it is abandoned.
+    /// The guard's turns in the queue, which `keep_alive` moves here. They end when the guard is dropped, or earlier
+    /// if the `WatchedGuard` is dropped while its ping thread is stuck with the guard.
     turns: Arc<Mutex<Vec<Turn<M>>>>,
 }
 
@@ -53,8 +54,8 @@ where
 {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
-    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run). The
-    /// lock's timeout covers the queue, the checkout and the server.
+    /// Use a guard if the lock must outlive a function or move to another thread. Otherwise prefer [`run`](Self::run).
+    /// The lock's timeout covers the time spent in the queue, in the checkout and on the server.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
@@ -70,16 +71,18 @@ where
     ///
     /// A guard may move to another thread, so the queue does not know which thread owns it:
     ///
-    /// * A thread that owns a guard and asks for the same lock waits until its timeout, and does not get
+    /// * If a thread owns a guard and requests the same lock again, it waits until its timeout instead of getting
     ///   [`AlreadyHeld`](NamedLockError::AlreadyHeld).
-    /// * Threads with guards that deadlock wait until their timeouts, and do not get
-    ///   [`Deadlock`](NamedLockError::Deadlock). Acquire locks together, with [`NamedLock::all_of`].
+    /// * If threads deadlock on each other's guards, they wait until their timeouts instead of getting
+    ///   [`Deadlock`](NamedLockError::Deadlock). To avoid that, acquire the locks together with [`NamedLock::all_of`].
     ///
     /// # Errors
     ///
-    /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
+    /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. No lock is held
+    /// after an error.
     pub fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<M>, NamedLockError> {
-        // A guard may live for hours. It must not find out at its end that it never held the lock.
+        // Accept no unproven hand-off. A guard may live for hours, and its owner must not learn only at the end that
+        // the lock was never held.
         let pooled = PooledSection::new(self, lock)?.enter(false)?;
         pooled.detach();
         Ok(PooledGuard { pooled: Some(pooled), locks: self.clone(), lock: lock.clone(), turns: Arc::default() })
@@ -91,8 +94,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Rolls back what is open, and releases the lock, confirmed by the server. Or hands off the lock to the next
-    /// thread in the queue, together with the connection.
+    /// Rolls back any open transaction, releases the lock, and waits for the server's confirmation. If another thread
+    /// is waiting in the queue, the lock and the connection may be handed off to that thread instead.
     ///
     /// # Errors
     ///
@@ -114,27 +117,28 @@ where
         self.pooled_mut().active.transaction(work)
     }
 
-    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Queries the server, and returns whether the session holds the lock at this moment. If the guard has several
+    /// locks, returns whether the session holds all of them. This takes one round trip.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. In that case, the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.pooled_mut().active.still_holds()
     }
 
-    /// Moves the connection to a new thread, which pings it: see
-    /// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). From then on, the lock is not handed off, but
-    /// released.
+    /// Moves the connection to a new thread that pings it periodically, like
+    /// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). After this call, the guard always releases
+    /// its lock instead of handing it off.
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
-    /// `wait_timeout`, or if the server does not respond to the query for it.
+    /// Returns [`KeepAliveError`] if `interval` is zero or not less than the session's `wait_timeout`, or if the server
+    /// does not respond to the query for `wait_timeout`. The error contains the guard.
     ///
     /// # Panics
     ///
-    /// Panics if the operating system can't start a thread. The lock is released.
+    /// Panics if the operating system can't start a thread. The lock is released in that case.
     pub fn keep_alive(mut self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
         let names_and_id = (self.pooled().active.locks().clone(), self.connection_id());
         let pooled = self.pooled.as_mut().expect(NOT_RELEASED);
@@ -142,7 +146,8 @@ where
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).extend(turns);
         let turns = Arc::downgrade(&self.turns);
         let mut watched = keep_alive::keep_alive(self, interval, names_and_id, Self::still_holds)?;
-        // Otherwise no thread of this process would get the lock until the network recovers.
+        // End the turns when the `WatchedGuard` is dropped, even if the ping thread is stuck on a dead connection and
+        // still owns this guard. Otherwise no thread of this process could get the lock until the network recovers.
         watched.abandon = Box::new(move || {
             if let Some(turns) = turns.upgrade() {
                 turns.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -151,7 +156,7 @@ where
         Ok(watched)
     }
 
-    /// Returns the names, each once, in the order in which they were acquired.
+    /// Returns the names of the guard's locks, without duplicates, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
         self.pooled().active.locks().as_slice()

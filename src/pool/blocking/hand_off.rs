@@ -1,4 +1,4 @@
-//! The end of a section: a release, or a hand-off to the next thread.
+//! The end of a pooled section, which either releases the lock or hands it off to the next thread.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -31,20 +31,23 @@ use crate::{
 pub(super) type Turn<M> = line::Turn<LockName, HandOff<M>>;
 pub(super) type ActivePooledSection<M> = ActiveSection<Owned<PooledConnection<M>>>;
 
-/// A section that holds its lock. If it is dropped, the lock is released before the turns end.
+/// A pooled section that holds its lock. If this value is dropped, the lock is released before the section's turns in
+/// the queue end.
 pub(super) struct PooledLock<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
     pub(super) active: ActivePooledSection<M>,
-    /// `None` if another thread may acquire such a lock, too.
+    /// The turn in the queue for the first lock. `None` for permits and for shared access, where other threads may
+    /// hold the lock at the same time.
     pub(super) turn: Option<Turn<M>>,
+    /// The turns for the remaining locks, if the section has several.
     pub(super) other_turns: Vec<Turn<M>>,
     pub(super) count: HandOffCount,
-    /// The hand-offs so far, if the pool confirms in groups.
+    /// Tracks which hand-offs of this lock are still unproven. Used only with group confirmation.
     pub(super) confirmations: Option<PendingConfirmations>,
-    /// Whether the lock can be handed off at all.
+    /// Whether this kind of section can hand off its lock. See `HandOffs::applies_to`.
     pub(super) supports_hand_off: bool,
 }
 
@@ -53,12 +56,12 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// From now on, its turns may move between threads.
+    /// Detaches the section's turns from the current thread, so that the section may move to another thread.
     pub(super) fn detach(&self) {
         self.turn.iter().chain(&self.other_turns).for_each(Turn::<M>::detach);
     }
 
-    /// Runs the caller's code. If it panics, the section ends first.
+    /// Runs `work`, which calls application code. If `work` panics, ends the section and then resumes the panic.
     pub(super) fn run<T>(mut self, work: impl FnOnce(&mut ActivePooledSection<M>) -> T) -> (Self, T) {
         match catch_unwind(AssertUnwindSafe(|| work(&mut self.active))) {
             Ok(value) => (self, value),
@@ -69,8 +72,10 @@ where
         }
     }
 
-    /// Ends the section. `may_defer_proof` says whether the lock may be handed off before it is proven to be held, if
-    /// the pool confirms in groups.
+    /// Ends the section by handing off the lock if possible, and by releasing it otherwise.
+    ///
+    /// `may_defer_proof` matters only with group confirmation. It allows the lock to be handed off before the server
+    /// has confirmed that it is still held.
     pub(super) fn release_or_hand_off<T>(
         mut self,
         options: &NamedLockPoolBuilder<M>,
@@ -82,7 +87,8 @@ where
         let hand_offs = &options.hand_offs;
         let can_hand_off = self.can_hand_off(hand_offs);
         if can_hand_off {
-            // This comes first, so that the confirmation also shows that the session has survived it.
+            // Clear the statement cache before confirming the lock, so that the confirmation also shows that the
+            // session survived the clearing.
             self.active.clear_cache_if_failed();
         }
         let (section, handed_off) = if !can_hand_off {
@@ -100,7 +106,8 @@ where
         section
     }
 
-    /// If the release hangs on a dead connection, the next thread gets the turn.
+    /// Makes the section's turns expire after `RESPONSE_LIMIT`, so that the next thread can proceed if the release
+    /// hangs on a dead connection.
     fn limit_release_time(&self) {
         let expiry = Some(Instant::now() + RESPONSE_LIMIT);
         self.turn.iter().chain(&self.other_turns).for_each(|turn| turn.expire_at(expiry));
@@ -111,8 +118,10 @@ where
         self.supports_hand_off && hand_offs.allows_another(self.count) && can_pass() && self.active.has_no_transaction()
     }
 
-    /// A thread with another turn does not join: another thread may wait for that turn, and this one then for a proof
-    /// by the other.
+    /// Joins the group of unproven hand-offs, if this section may hand off its lock without a confirmation.
+    ///
+    /// A thread that also has the turn for another lock never joins, because it could deadlock. The next section might
+    /// wait for that other lock, while this thread waits for the next section to deliver the proof.
     fn join_group(&self, may_defer_proof: bool) -> Option<Member<HolderSession>> {
         let confirmations = self
             .confirmations
@@ -121,8 +130,10 @@ where
         self.turn.as_ref()?.is_only_turn_of_thread().then(|| confirmations.join())
     }
 
-    /// Whether the server says that the lock is held. The first response starts a group, and each later response proves
-    /// the group so far.
+    /// Queries the server, and returns whether the session still holds the lock.
+    ///
+    /// With group confirmation (`is_grouped`), the first confirmation starts a group, and each later confirmation
+    /// proves all hand-offs that have joined the group so far.
     fn confirm_held(&mut self, is_grouped: bool) -> bool {
         match &self.confirmations {
             None if is_grouped => {
@@ -146,13 +157,13 @@ where
         confirmations.iter().for_each(PendingConfirmations::announce_release);
         let (conn, section) = active.finish(value);
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held(section.error.as_ref())));
-        // Before the turn ends, because the next thread may need this connection.
+        // Return the connection to the pool before ending the turn, because the next thread may need this connection.
         drop(conn);
         drop((turn, other_turns));
         section
     }
 
-    /// Ends the section after a panic of the closure. Nothing panics here again.
+    /// Ends the section after the closure has panicked. This method does not panic itself.
     pub(super) fn end_after_panic(self) {
         self.limit_release_time();
         let Self { active, turn, other_turns, confirmations, .. } = self;
@@ -163,8 +174,8 @@ where
         drop((turn, other_turns));
     }
 
-    /// Hands off the lock to the next thread, or releases it if that thread has left. Returns the number of the
-    /// hand-off.
+    /// Hands off the lock to the next thread, or releases it if that thread has left the queue. If the lock was handed
+    /// off, also returns the number of hand-offs since the server granted it.
     fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
         let Self { active, turn, count, confirmations, .. } = self;
         let (Owned(conn), section, tracker) = active.keep(value);
@@ -182,10 +193,12 @@ where
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
-/// Releases the lock when it is dropped anywhere on its way.
+/// A [`LockedConnection`] in transit to the next thread. If it is dropped before that thread takes it over, the lock is
+/// released.
 pub(super) type HandOff<M> = ScopeGuard<LockedConnection<M>, fn(LockedConnection<M>)>;
 
-/// A connection whose session holds the lock: the server has just confirmed that, or it is still to be proven.
+/// A connection whose session holds the lock. Either the server has just confirmed that the lock is held, or a group
+/// confirmation is still pending.
 pub(super) struct LockedConnection<M: ManageConnection> {
     pub(super) conn: PooledConnection<M>,
     pub(super) tracker: LockTracker,
@@ -208,7 +221,8 @@ where
     }
 }
 
-/// The session that holds the lock, as other sessions of the same server see it.
+/// Identifies the session that holds the lock, and its server, so that another connection can check whether that
+/// session still holds it.
 pub(super) struct HolderSession {
     pub(super) session: ConnectionId,
     pub(super) server: ServerIncarnation,
@@ -216,22 +230,26 @@ pub(super) struct HolderSession {
 
 pub(super) type PendingConfirmations = Group<HolderSession>;
 
-/// The longest section that is handed off before its proof, and the longest wait for the sections behind it before it
-/// queries the server itself.
+/// With group confirmation, a section may hand off its lock without a proof only if it ran for less than this time.
+/// This is also how long the section then waits for a proof before it queries the server itself.
 const MAX_UNCONFIRMED_TIME: Duration = Duration::from_millis(5);
-/// After this, it retries, if no connection was idle, or the response decided nothing.
+/// The longest pause between a section's own attempts to get a proof. The section retries if the pool had no idle
+/// connection, or if the response was inconclusive.
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
-/// One response for eight hand-offs gains most of what can be gained. And if the session is lost, only eight sections
-/// are lost.
+/// The largest number of consecutive hand-offs without a proof. Confirming every eighth hand-off already gives most of
+/// the possible speedup, and limits the damage of a lost session to eight sections.
 const MAX_UNCONFIRMED: u32 = 7;
 
-/// Whether a section that took this long can be handed off before its proof.
+/// Returns whether a section that has held its lock for the duration `held` may hand it off without a proof.
 pub(super) fn may_join(confirmations: &PendingConfirmations, held: Duration) -> bool {
     held < MAX_UNCONFIRMED_TIME && confirmations.unproven() < MAX_UNCONFIRMED
 }
 
-/// Waits for the proof. As long as the pool has an idle connection, a section does not wait for a long section behind
-/// it, because any session can query the holder of a lock.
+/// Waits for proof that the lock was held until the end of `member`'s section. Returns a `Lost` error if that can't be
+/// proven.
+///
+/// The proof usually comes from a later section, but that section may run for a long time. Any session can query who
+/// holds a lock, so this function also sends the query itself if the pool has an idle connection.
 pub(super) fn wait_for_confirmation<M>(
     member: &Member<HolderSession>,
     name: &LockName,

@@ -1,4 +1,8 @@
-//! The pool of r2d2, with a queue for each lock.
+//! The blocking `NamedLockPool`, which adds a queue for each lock to an r2d2 pool.
+//!
+//! This file has the public methods and the builder. `section.rs` starts a section, `hand_off.rs` ends it, and
+//! `guard.rs` wraps it in a guard. `clean_sessions.rs` is an r2d2 manager that works with or without a `NamedLockPool`.
+//! The parent module's overview defines the terms.
 
 pub(crate) mod clean_sessions;
 pub(crate) mod guard;
@@ -28,22 +32,27 @@ use crate::{
     session::IdleLimit,
 };
 
-/// Sections on connections of an `r2d2` pool, with a queue in which threads wait without a connection each.
+/// Runs sections on the connections of an `r2d2` pool, and lets threads wait for a lock without occupying a connection
+/// each.
 ///
-/// With [`NamedLockExt::with_named_lock`](crate::NamedLockExt::with_named_lock) on a checked-out connection, every
-/// waiting thread occupies a connection of the pool. Here, the threads of this process that want the same lock queue in
-/// the process, first come, first served. At most one of them waits on the server, and uses a connection. The others
-/// use none.
+/// If you call [`NamedLockExt::with_named_lock`](crate::NamedLockExt::with_named_lock) on a checked-out connection,
+/// every waiting thread occupies a connection of the pool. With a `NamedLockPool`, threads that want the same lock wait
+/// in an in-process queue, first come, first served. Only the thread at the front of the queue checks out a connection
+/// and waits on the server.
 ///
-/// When a section ends and another thread is next, that thread gets the connection *with the lock still held*: no
-/// release, no checkout, no acquire. Instead, the server confirms that the lock is still held (one round trip), so that
-/// `Ok` means the same as always: exclusive to the end. With
-/// [`group_confirmation`](NamedLockPoolBuilder::group_confirmation), one response serves several hand-offs. To be fair
-/// to other processes, the lock is released to the server's own first-come, first-served queue after a
-/// [number](NamedLockPoolBuilder::max_hand_offs) of hand-offs or a [time](NamedLockPoolBuilder::max_hand_off_time).
+/// When a section ends while another thread is waiting, that thread gets the connection *with the lock still held*.
+/// This is called a *hand-off*, and it saves a release, a checkout and an acquire. Before each hand-off, the server
+/// confirms in one round trip that the lock is still held. So `Ok` has its usual meaning: the section held the lock
+/// exclusively until its end. With [`group_confirmation`](NamedLockPoolBuilder::group_confirmation), one response
+/// confirms several hand-offs.
 ///
-/// Make one `NamedLockPool` for a process (and pool) and clone it: a clone shares the queue. Sections by `NamedLockExt`
-/// on a connection exclude these and are excluded by them, but don't take part in the queue.
+/// To be fair to other processes, the pool limits the [number](NamedLockPoolBuilder::max_hand_offs) of consecutive
+/// hand-offs and their total [time](NamedLockPoolBuilder::max_hand_off_time). When either limit is reached, the lock is
+/// released, and the server grants it to the session that has waited longest.
+///
+/// Create one `NamedLockPool` for each connection pool in your process, and clone it as needed. Clones share the queue.
+/// A section that you run directly on a connection with `NamedLockExt` bypasses the queue, but is still mutually
+/// exclusive with the sections of a `NamedLockPool`.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -70,33 +79,36 @@ use crate::{
 ///
 /// # The timeout
 ///
-/// The timeout covers the queue, the checkout and the server. A checkout is also limited by the pool's own
-/// `connection_timeout`. [`NamedLockError::Timeout`] says where the time went.
+/// The timeout covers the time spent in the queue, in the checkout and on the server. The checkout is also limited by
+/// the pool's own `connection_timeout`. [`NamedLockError::Timeout`] reports where the time was spent.
 ///
 /// A non-waiting section ([`try_with_named_lock`](Self::try_with_named_lock), or a timeout of zero) still waits for a
 /// connection, up to the pool's `connection_timeout`.
 ///
 /// # What it does not promise
 ///
-/// [The limits of every section](NamedLock::run) apply, and:
+/// [The limits of every section](NamedLock::run) apply. In addition:
 ///
-/// * Other processes, other `NamedLockPool`s and plain connections don't take part in the queue. The server serves them
-///   in turns. A turn of this process is up to `max_hand_offs` + 1 sections.
-/// * A thread that waits for itself gets [`AlreadyHeld`](NamedLockError::AlreadyHeld) only if the thread of the outer
-///   section calls the inner section. Threads of one queue that deadlock get [`Deadlock`](NamedLockError::Deadlock).
-///   With a guard, which may move between threads, neither is noticed. A deadlock that involves the server, or a thread
-///   that the closure has started, ends only with the timeout.
-/// * Names that differ in letter case have separate queues. On MySQL they are one lock, and the server excludes their
-///   sections.
-/// * A connection that died in the pool is replaced only if the pool notices: by its test at check-out, or by its
-///   manager's `has_broken`, as with Diesel's manager. Otherwise, the pool hands out the dead connection again and
-///   again, as [`Broken`](NamedLockError::Broken).
-/// * On MySQL, a transaction that raw SQL began and left open is handed off with the lock, even if the pool's manager
-///   is [`CleanSessions`]: the next section reads what is not committed, and its own `BEGIN` commits it. To check that
-///   on MySQL would cost each hand-off one more statement. On MariaDB it is noticed, and the lock is released instead,
-///   unless the pool confirms in groups.
-/// * A section over several locks ([`NamedLock::all_of`]) queues for each lock, but takes part in no hand-off. Nor does
-///   a section with an [idle limit](NamedLock::idle_limit).
+/// * The queue is not shared with other processes, other `NamedLockPool`s or sections that run directly on a
+///   connection. The server grants the lock to each of them in turn. Each time this pool is granted the lock, it runs
+///   up to `max_hand_offs` + 1 sections.
+/// * The queue detects only some deadlocks. A nested section for the same lock returns
+///   [`AlreadyHeld`](NamedLockError::AlreadyHeld) only if it is called on the thread of the outer section. Threads that
+///   deadlock within one `NamedLockPool` get [`Deadlock`](NamedLockError::Deadlock). Neither case is detected for a
+///   guard, because a guard may move between threads. A deadlock that involves the server, or a thread that the closure
+///   has spawned, ends only when the timeout expires.
+/// * Names that differ only in letter case have separate queues. MySQL treats such names as one lock, so on MySQL their
+///   sections still exclude each other.
+/// * A connection that died while it was in the pool is replaced only if r2d2 notices. r2d2 notices through its test at
+///   checkout, or through the manager's `has_broken` (as with Diesel's manager). Otherwise, r2d2 keeps handing out the
+///   dead connection, and sections on it fail with [`Broken`](NamedLockError::Broken).
+/// * On MySQL, if a closure begins a transaction with raw SQL and leaves it open, the transaction is handed off
+///   together with the lock. This happens even if the pool's manager is [`CleanSessions`]. The next section then reads
+///   uncommitted data, and its own `BEGIN` commits that data. Checking for an open transaction on MySQL would cost one
+///   more statement per hand-off. On MariaDB, the pool detects the open transaction and releases the lock instead of
+///   handing it off, unless group confirmation is on.
+/// * A section with several locks ([`NamedLock::all_of`]) queues for each of them, but neither gives nor receives
+///   hand-offs. A section with an [idle limit](NamedLock::idle_limit) does not give or receive hand-offs either.
 pub struct NamedLockPool<M: ManageConnection>(Arc<Shared<M>>);
 
 struct Shared<M: ManageConnection> {
@@ -111,26 +123,26 @@ impl<M: ManageConnection> NamedLockPool<M> {
         Self::builder(pool).build()
     }
 
-    /// Returns a builder, to set options.
+    /// Returns a builder for a `NamedLockPool` with custom options.
     pub fn builder(pool: Pool<M>) -> NamedLockPoolBuilder<M> {
         NamedLockPoolBuilder::new(pool)
     }
 
-    /// Returns the pool of the connections.
+    /// Returns the underlying connection pool.
     #[must_use]
     pub fn pool(&self) -> &Pool<M> {
         &self.0.options.pool
     }
 
-    /// Returns how many threads of this process queue for the lock now, without a connection. The thread whose turn it
-    /// is, which holds the lock or waits for it on the server, does not count.
+    /// Returns how many threads of this process are currently queuing for the lock, without a connection. The count
+    /// excludes the thread at the front of the queue, which holds the lock or waits for it on the server.
     #[must_use]
     pub fn waiting(&self, name: &LockName) -> usize {
         self.0.queue.waiting(name)
     }
 
-    /// Returns how many threads queue for any lock now. A thread that needs several locks counts once, for the lock
-    /// that it queues for.
+    /// Returns how many threads are currently queuing for any lock. A thread that needs several locks is counted once,
+    /// because it queues for one lock at a time.
     #[must_use]
     pub fn total_waiting(&self) -> usize {
         self.0.queue.total_waiting()
@@ -142,11 +154,10 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Waits for the lock for at most `timeout`, then runs `work` on a connection of the pool whose session holds the
-    /// lock.
+    /// Waits up to `timeout` for the lock, then runs `work` on a pooled connection whose session holds the lock.
     ///
-    /// [`NamedLockExt::with_named_lock`](crate::NamedLockExt::with_named_lock) says more about `name` and the types.
-    /// For a section inside the section, use the connection that `work` gets.
+    /// See [`NamedLockExt::with_named_lock`](crate::NamedLockExt::with_named_lock) for details on `name` and the type
+    /// parameters. To nest another section inside this one, run it on the connection that is passed to `work`.
     ///
     /// # Errors
     ///
@@ -167,7 +178,7 @@ where
     /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session
     /// holds it.
     ///
-    /// It waits for a connection as `pool.get()` does.
+    /// This method does wait for a connection, for as long as `pool.get()` would.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, r2d2::ConnectionManager};
@@ -198,8 +209,8 @@ where
         self.try_run(&NamedLock::new(name)?, work)
     }
 
-    /// Acquires the lock, begins a transaction, runs `work`, commits, and only then releases the lock or hands it off:
-    /// see [`NamedLock::run_transaction`].
+    /// Acquires the lock, runs `work` in a transaction, and commits. The lock is released or handed off only after the
+    /// commit. See [`NamedLock::run_transaction`].
     ///
     /// The transaction takes six round trips, or two with [`NamedLock::prepared_transaction`]: see
     /// [Fewer round trips](crate::docs::transactions#fewer-round-trips).
@@ -209,8 +220,8 @@ where
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
+    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -224,8 +235,8 @@ where
         self.run_transaction(&NamedLock::new(name)?.timeout(timeout), work)
     }
 
-    /// Runs `work` under `lock`, like [`NamedLock::run`], on a connection of the pool. While it queues, it uses no
-    /// connection.
+    /// Runs `work` under `lock` on a connection of the pool, like [`NamedLock::run`]. The caller occupies no connection
+    /// while it waits in the queue.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*, r2d2::ConnectionManager};
@@ -249,8 +260,8 @@ where
         PooledSection::new(self, lock)?.run(work)?.into_result()
     }
 
-    /// Runs `work` if the lock is free, as [`try_with_named_lock`](Self::try_with_named_lock) does, whatever the lock's
-    /// timeout.
+    /// Runs `work` if the lock is free, like [`try_with_named_lock`](Self::try_with_named_lock). The timeout of `lock`
+    /// is ignored.
     ///
     /// # Errors
     ///
@@ -263,7 +274,7 @@ where
         if_free(PooledSection::new(self, &lock.clone().no_wait())?.run(work))
     }
 
-    /// Like [`run`](Self::run), with `work` inside a transaction: see [`NamedLock::run_transaction`].
+    /// Runs `work` like [`run`](Self::run), but inside a transaction. See [`NamedLock::run_transaction`].
     ///
     /// The transaction takes six round trips, or two with [`NamedLock::prepared_transaction`]: see
     /// [Fewer round trips](crate::docs::transactions#fewer-round-trips).
@@ -272,8 +283,8 @@ where
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
+    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<NamedLockError> + From<diesel::result::Error>,
@@ -282,11 +293,11 @@ where
         self.run(lock, |conn| lock.transaction(conn, work))
     }
 
-    /// Like [`run`](Self::run), for a closure that may return any type: see [`NamedLock::section`].
+    /// Runs `work` like [`run`](Self::run), but accepts a closure that returns any type. See [`NamedLock::section`].
     ///
     /// # Errors
     ///
-    /// Returns an error only if `work` has not run. [`Section::error`] has what went wrong later.
+    /// Returns an error only if `work` has not run. Any later failure is reported in [`Section::error`].
     pub fn section<T, F>(&self, lock: &NamedLock, work: F) -> Result<Section<T>, NamedLockError>
     where
         F: FnOnce(&mut PooledConnection<M>) -> T,
@@ -307,7 +318,7 @@ impl<M: ManageConnection> fmt::Debug for NamedLockPool<M> {
     }
 }
 
-/// The options of a [`NamedLockPool`].
+/// A builder for a [`NamedLockPool`].
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -339,8 +350,8 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
         self
     }
 
-    /// Sets how long threads may keep passing the lock on before it is released, counted from the server's grant. A
-    /// section that runs at the end of that time is not interrupted. It is the last one before the release.
+    /// Sets how long threads may keep handing off a lock before it is released, counted from when the server granted
+    /// it. A section that is still running when this time is up is not interrupted, and releases the lock when it ends.
     ///
     /// Defaults to 50 ms.
     pub fn max_hand_off_time(mut self, time: Duration) -> Self {
@@ -348,33 +359,36 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
         self
     }
 
-    /// Hands off locks before it is proven that they are held, and proves several hand-offs with one response of the
-    /// server.
+    /// Enables group confirmation, in which one response from the server confirms several hand-offs.
     ///
-    /// By default, each hand-off waits for the server's response that the session still holds the lock. That is one
-    /// round trip during which the lock is not used. With group confirmation, a section whose closure returns `Ok`
-    /// within 5 ms hands off the lock at once, and **returns as soon as it is proven that the lock was held to its
-    /// end**. The proof is a later response: a session that holds the lock after several hand-offs has held it through
-    /// all of them. At least every eighth hand-off queries the server, and so does the release. After 5 ms without a
-    /// proof, the section itself sends that query on an idle connection of the pool, so that it does not wait for a
-    /// long section behind it.
+    /// By default, each hand-off waits for the server to confirm that the session still holds the lock. The lock is
+    /// unused during that round trip. With group confirmation, a section whose closure returns `Ok` within 5 ms hands
+    /// off the lock at once. The section then **returns as soon as it is proven that the lock was held until the
+    /// section's end**.
     ///
-    /// `Ok` means the same as always. Group confirmation is off by default, because of its costs:
+    /// The proof comes from a later response of the server: if the session still holds the lock after several
+    /// hand-offs, it has held the lock through all of them. The pool queries the server at least on every eighth
+    /// hand-off, and when it releases the lock. If a section has no proof after 5 ms, it queries the server itself on
+    /// an idle connection of the pool, so that a slow section that runs after it does not delay its return.
     ///
-    /// * **If the session is lost, several sections are lost.** All sections whose hand-off was not yet proven return
-    ///   [`Lost`](crate::NamedLockError::Lost), up to eight instead of one.
-    /// * The next closure may start on a session that has already lost the lock. Its section returns
-    ///   [`Lost`](crate::NamedLockError::Lost), too, but only after the closure has run.
-    /// * On MariaDB, too, a transaction that raw SQL began and left open may reach the next section.
-    /// * If the pool has no idle connection, a section waits until the sections behind it have sent the query, even if
-    ///   one of them is long. If one of them waits for a guard or a permit that the first section's thread holds, both
-    ///   wait until a timeout.
-    /// * If a closure replaces its connection by another one, a later section gets the error.
-    /// * If a closure releases the lock by hand, and a later closure of the same turn acquires it by hand, nothing
-    ///   notices.
+    /// `Ok` still means that the section held the lock until its end. Group confirmation is off by default, because it
+    /// has these drawbacks:
     ///
-    /// A section whose closure returns `Err`, [`section`](NamedLockPool::section), a guard, and the first hand-off
-    /// after the server's grant wait for a response of their own.
+    /// * **If the session is lost, several sections fail.** Every section whose hand-off was not yet proven returns
+    ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
+    /// * A closure may start on a session that has already lost the lock. Its section returns
+    ///   [`Lost`](crate::NamedLockError::Lost), but only after the closure has run.
+    /// * A transaction that a closure began with raw SQL and left open may reach the next section on MariaDB. Without
+    ///   group confirmation, this happens only on MySQL.
+    /// * If the pool has no idle connection, a section can't query the server itself. It then waits until a later
+    ///   section sends the query, however long the later sections run. If one of those sections needs a guard or a
+    ///   permit that the waiting section's thread holds, both are stuck until a timeout expires.
+    /// * If a closure replaces its connection with another one, the resulting error is reported to a later section.
+    /// * If a closure releases the lock with raw SQL, and a later closure in the same series of hand-offs acquires it
+    ///   again with raw SQL, the gap goes unnoticed.
+    ///
+    /// Some hand-offs still wait for their own confirmation: the first one after the server grants the lock, and those
+    /// by a guard, by [`section`](NamedLockPool::section), or by a section whose closure returned `Err`.
     pub fn group_confirmation(mut self) -> Self {
         self.hand_offs.group_confirmation = true;
         self
@@ -399,7 +413,8 @@ impl<M: ManageConnection> fmt::Debug for NamedLockPoolBuilder<M> {
     }
 }
 
-/// For the connections and errors of any manager.
+/// Applies the idle limit to each new connection of an r2d2 pool. This works with any manager whose error type can be
+/// converted from Diesel's.
 impl<C, E> CustomizeConnection<C, E> for IdleLimit
 where
     C: AnyConnection,

@@ -1,4 +1,5 @@
-//! The start of a section: queue, checkout, server.
+//! The start of a pooled section, which waits in the queue, checks out a connection, and acquires the lock on the
+//! server.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,11 @@ use crate::{
     section::{acquire::Request, outcome::Section},
 };
 
-/// A thread that is this long overdue probably hangs on a dead connection, and loses its turn.
+/// How long a checkout or an acquire may exceed its own time limit. After that, the thread probably hangs on a dead
+/// connection, so it loses its turn in the queue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
-/// A section that waits for its lock, with the time that it has spent so far.
+/// A section that has not acquired its lock yet, together with the time that it has spent waiting so far.
 pub(super) struct PooledSection<'a, M: ManageConnection> {
     queue: &'a Queue<LockName, HandOff<M>>,
     options: &'a NamedLockPoolBuilder<M>,
@@ -41,7 +43,7 @@ where
         Ok(Self { queue, options, lock, request: lock.request()?, wait_times: WaitTimes::default() })
     }
 
-    /// Runs `work` when it is its turn and the lock is held.
+    /// Waits for the lock, runs `work`, and then releases the lock or hands it off.
     pub(super) fn run<T, E>(
         self,
         work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
@@ -53,7 +55,8 @@ where
         Ok(pooled.release_or_hand_off(options, names, result, may_defer_proof))
     }
 
-    /// Runs a closure whose value does not say whether it has succeeded.
+    /// Runs a closure that may return any type. Its value does not show whether it succeeded, so the lock is never
+    /// handed off without a confirmation from the server.
     pub(super) fn section<T>(
         self,
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
@@ -63,8 +66,10 @@ where
         Ok(pooled.release_or_hand_off(options, names, value, false))
     }
 
-    /// Waits until it is its turn and the lock is held. `accepts_unproven` says whether the lock may be handed to it
-    /// before it is proven to be held, if the pool confirms in groups.
+    /// Waits until this section has its turn in the queue and holds the lock.
+    ///
+    /// With group confirmation, a lock may be handed off before the server has confirmed that it is still held. If
+    /// `accepts_unproven` is `false`, this section accepts no hand-off from such a pool.
     pub(super) fn enter(mut self, accepts_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
@@ -91,7 +96,8 @@ where
             None => (self.begin(turn.iter().chain(&other_turns))?, HandOffCount::new(), None),
         };
         turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(active.session().get()));
-        // Permits are acquired in turn, and held beside each other.
+        // Several sections can hold permits at the same time. So a section that has acquired a permit ends its turn in
+        // the queue here, which lets the next section acquire another permit.
         let turn = turn.filter(|_| self.request.is_exclusive());
         Ok(PooledLock { active, turn, other_turns, count, confirmations, supports_hand_off })
     }
@@ -105,7 +111,7 @@ where
         self.queue.enter(name, deadline.instant(), takes_hand_off).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
             NoTurn::Deadlock if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
-            // A section that does not wait is in no deadlock.
+            // A section with a timeout of zero never waits, so it can't deadlock. Report a timeout in that case too.
             NoTurn::Deadlock | NoTurn::TimedOut => timed_out_in_queue(name, deadline, self.queue.holder(name)),
         })
     }
@@ -118,7 +124,8 @@ where
         let (pool, deadline) = (&self.options.pool, self.request.deadline);
         let (limit, start) = (self.checkout_limit(), Instant::now());
         let conn = match pool.get_timeout(limit) {
-            // r2d2's limit does not cover its test of a connection, which hangs on a dead one.
+            // r2d2's timeout does not cover its test of a connection, and that test hangs if the connection is dead. So
+            // a checkout can succeed long after the limit.
             Ok(_) if start.elapsed().saturating_sub(limit) > OVERDUE_AFTER => {
                 Err("the pool's test of a connection took too long".into())
             }
@@ -128,8 +135,8 @@ where
         conn.map_err(|source| self.wait_times.no_connection(&self.lock.names()[0], deadline, source))
     }
 
-    /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
-    /// restarted.
+    /// Checks out a connection and acquires the locks on it. If the connection turns out to be broken, for example
+    /// because the server was restarted, retries on another connection.
     fn begin<'t>(
         &mut self,
         turns: impl Iterator<Item = &'t Turn<M>> + Clone,

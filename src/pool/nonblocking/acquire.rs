@@ -1,8 +1,8 @@
-//! An acquire that outlives its caller.
+//! Acquiring a lock in a way that can continue after the caller was cancelled.
 //!
-//! Cancelling I/O costs a connection, and leaves its session waiting on the server for a while. So if the caller is
-//! dropped while another one is queued, a task continues the acquire in the caller's turn, and passes the lock on to
-//! the next caller.
+//! Cancelling a wait on the server means closing its connection, and the session keeps waiting on the server for a
+//! while afterwards. So if the caller's future is dropped while another caller is queued, a background task takes over
+//! the cancelled caller's turn. That task finishes acquiring the lock, and passes it on to the next caller.
 
 use std::{mem, pin::Pin, sync::Arc, time::Duration};
 
@@ -33,16 +33,18 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// How long a wait continues without a caller. One for several locks or permits never continues longer, since it could
-/// block a caller who needs only some of them.
+/// How long a background task continues a cancelled caller's wait before it checks whether another caller still wants
+/// the lock. A wait for several locks or permits always ends after this time, because it could block a caller that
+/// needs only some of them.
 const INHERITED_WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;
 
-/// The turn for the first name, if the section needs one, and those for the other names.
+/// A section's turns in the queue: the turn for its first lock, if it needs one, and the turns for its remaining locks.
 pub(super) type Turns<P, DB> = (Option<Turn<P, DB>>, Vec<Turn<P, DB>>);
 
-/// Acquires the locks. If this future is dropped, a task may take `turns` and continue.
+/// Acquires the locks on `conn`. If this future is dropped, a background task may take over `turns` and continue the
+/// wait.
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: &Arc<Shared<P, DB>>,
@@ -54,7 +56,8 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     let supports_hand_off = shared.hand_offs.applies_to(lock, &request);
     let armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(lock.locks().clone()))
         .counted_in(shared.closing.clone());
-    // A future that has panicked must not be polled again.
+    // If this function's future is dropped, this guard can move the pending acquire to a background task. The guard
+    // does not run during a panic, because a future that has panicked must not be polled again.
     let mut pending = scopeguard::guard_on_success(Box::pin(begin_on(armed, request)), |pending| {
         let name = &lock.names()[0];
         if turns.0.is_some()
@@ -64,7 +67,8 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
             let wait =
                 finish_inherited_wait(shared.clone(), lock.clone(), mem::take(turns), supports_hand_off, pending);
             shared.inherited.spawn(&runtime, name, wait);
-            // The last caller may have left in the meantime.
+            // The last queued caller may have left since the check above, before there was an inherited wait for it to
+            // end.
             shared.end_unwanted_wait(name);
         }
     });
@@ -74,21 +78,28 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
-    /// Call it after a caller has left the queue without its turn.
+    /// Ends the inherited wait for `name` if it is no longer needed. Call this after a caller has left the queue
+    /// without getting its turn.
     pub(super) fn end_unwanted_wait(&self, name: &LockName) {
         if !self.should_keep_wait(name) {
             self.inherited.end(name);
         }
     }
 
-    /// If closing would block a slot of the pool, the wait is also kept for a caller who has yet to come. That needs a
-    /// runtime that never idles, or the session could take the lock and keep it.
+    /// Returns whether a cancelled caller's wait on the server should continue, which it should if another caller is
+    /// queued.
+    ///
+    /// The wait is also kept for a future caller if the pool has reached its limit of closing sessions, because closing
+    /// one more connection would temporarily reduce the pool's capacity. This requires a multi-threaded runtime.
+    /// Another runtime may stop polling the wait, and the session could then acquire the lock and keep it.
     fn should_keep_wait(&self, name: &LockName) -> bool {
         let is_multi_threaded = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(is_multi_threaded)
     }
 }
 
+/// Continues the wait of a cancelled caller. Once the server grants the lock, hands it off to the next caller or
+/// releases it.
 async fn finish_inherited_wait<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
@@ -97,7 +108,7 @@ async fn finish_inherited_wait<P: ConnectionPool<DB>, DB: NamedLockBackend>(
     mut pending: Pin<Box<impl Future<Output = Acquired<P::Connection>>>>,
 ) {
     let is_single = lock.names().len() == 1 && lock.slots().is_none_or(|slots| slots.wanted == Wanted::Some(1));
-    // Even a wait for one lock has a limit, because its connection may be dead.
+    // Even a wait for a single lock needs a time limit, because its connection may be dead.
     let deadline = Instant::now() + RESPONSE_LIMIT;
     let active = loop {
         match timeout(INHERITED_WAIT_INTERVAL, &mut pending).await {

@@ -1,4 +1,4 @@
-//! The pools that connections come from.
+//! The `ConnectionPool` trait, and its implementations for bb8 and deadpool.
 
 use std::error::Error;
 
@@ -8,7 +8,8 @@ use diesel::mysql::Mysql;
 use crate::driver::connection::nonblocking::NamedLockConnection;
 use crate::{lock::nonblocking::cancel::OwnedConnection, statement::backend::NamedLockBackend};
 
-/// A pool of async connections: of bb8 (feature `bb8`), of deadpool (feature `deadpool`), or your own.
+/// A pool of async connections. This trait is implemented for the pools of bb8 (feature `bb8`) and deadpool (feature
+/// `deadpool`), and you can implement it for your own pool.
 pub trait ConnectionPool<DB: NamedLockBackend = Mysql>: Send + Sync + 'static {
     /// A connection that returns to its pool when it is dropped.
     type Connection: OwnedConnection<DB>;
@@ -17,10 +18,10 @@ pub trait ConnectionPool<DB: NamedLockBackend = Mysql>: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns the pool's error if there is no connection.
+    /// Returns the pool's error if the pool can't provide a connection.
     fn get(&self) -> impl Future<Output = Result<Self::Connection, Box<dyn Error + Send + Sync>>> + Send;
 
-    /// Returns how many connections there are now, checked out or not.
+    /// Returns how many connections the pool currently has, including those that are checked out.
     fn size(&self) -> usize;
 }
 
@@ -31,9 +32,11 @@ where
 {
     type Connection = bb8::PooledConnection<'static, M>;
 
-    /// Runs in a task of its own, which ends even if the future is dropped. Otherwise, with diesel-async 0.9, bb8 would
-    /// keep a connection whose test was dropped, and whose next response is the response to the test. (After its own
-    /// `connection_timeout`, it does.)
+    /// Checks out a connection in a separate task, which runs to completion even if this future is dropped.
+    ///
+    /// With diesel-async 0.9, bb8 keeps a connection whose checkout test was cancelled, and the next statement on that
+    /// connection would read the response to the test. The separate task avoids that, except when bb8's own
+    /// `connection_timeout` cancels the test.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         let pool = self.clone();
         Ok(tokio::spawn(async move { pool.get_owned().await }).await??)
@@ -51,7 +54,8 @@ where
 {
     type Connection = deadpool::managed::Object<M>;
 
-    /// By default, deadpool tests a dead connection for ever.
+    /// Checks out a connection, with a time limit for deadpool's test of the connection. By default, that test waits
+    /// forever if the connection is dead.
     async fn get(&self) -> Result<Self::Connection, Box<dyn Error + Send + Sync>> {
         use crate::driver::RESPONSE_LIMIT;
 
@@ -60,11 +64,12 @@ where
             timeouts.recycle.get_or_insert(RESPONSE_LIMIT);
             return Ok(self.timeout_get(&timeouts).await?);
         }
-        // A pool without timeouts may lack the runtime for them. Cancelling its test drops the connection, too.
+        // A pool without timeouts may not have been given a runtime, which deadpool needs for timeouts. So use tokio's
+        // timeout instead. Cancelling deadpool's test also drops the connection under test.
         let mut limit = RESPONSE_LIMIT;
         loop {
-            // Without an idle connection to test, the pool may be full or the server slow, and the checkout must get
-            // through in the end.
+            // If there is no idle connection to test, a slow checkout may mean that the pool is exhausted or the server
+            // is slow. Double the limit in that case, so that the checkout can eventually succeed.
             limit = if self.status().available > 0 { RESPONSE_LIMIT } else { 2 * limit };
             if let Ok(conn) = tokio::time::timeout(limit, self.get()).await {
                 return Ok(conn?);

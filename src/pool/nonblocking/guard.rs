@@ -1,4 +1,4 @@
-//! The guard of a pool: a value that holds a lock and owns a connection of the pool.
+//! `PooledGuard`, which holds a lock and owns a connection of the pool.
 
 use std::{
     fmt,
@@ -29,10 +29,10 @@ use crate::{
 
 /// A guard that holds a named lock and owns a connection of the pool.
 ///
-/// Returned by [`NamedLockPool::acquire`]. It is like [`NamedLockGuard`](crate::nonblocking::NamedLockGuard). But when
-/// it is released, it hands off the lock to the next task in the queue, if the pool's
-/// [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If it is dropped, the session is killed, and then
-/// it is the next task's turn.
+/// Returned by [`NamedLockPool::acquire`]. This guard behaves like
+/// [`NamedLockGuard`](crate::nonblocking::NamedLockGuard), except that releasing it hands off the lock to the next task
+/// in the queue, if the pool's [limits](super::NamedLockPoolBuilder::max_hand_off_time) allow it. If the guard is
+/// dropped without being released, its session is killed, and then the next task gets its turn.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
 pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
     pooled: PooledLock<P, DB>,
@@ -43,12 +43,13 @@ pub struct PooledGuard<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Acquires the lock and returns a guard that owns a connection of the pool.
     ///
-    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run). The
-    /// lock's timeout covers the queue, the checkout and the server.
+    /// Use a guard if the lock must outlive a function or move to another task. Otherwise prefer [`run`](Self::run).
+    /// The lock's timeout covers the time spent in the queue, in the checkout and on the server.
     ///
     /// # Errors
     ///
-    /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
+    /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. No lock is held
+    /// after an error.
     pub async fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<P, DB>, NamedLockError> {
         let pooled = PooledSection::new(self, lock.clone().into())?.enter().await?;
         Ok(PooledGuard { pooled, locks: self.clone(), lock: lock.clone() })
@@ -56,8 +57,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
-    /// Rolls back what is open, releases the lock or hands it off to the next task, and returns the connection to its
-    /// pool.
+    /// Rolls back any open transaction, releases the lock, and returns the connection to its pool. If another task is
+    /// waiting in the queue, the lock and the connection may be handed off to that task instead.
     ///
     /// # Errors
     ///
@@ -70,7 +71,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
     /// Runs `work` inside a transaction, like
     /// [`NamedLockGuard::transaction`](crate::nonblocking::NamedLockGuard::transaction).
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped, the connection is marked as broken.
     ///
     /// # Errors
     ///
@@ -89,33 +90,34 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledGuard<P, DB> {
         async move { scope.run(pin!(transaction(self.pooled.active.conn(), work))).await }
     }
 
-    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Queries the server, and returns whether the session holds the lock at this moment. If the guard has several
+    /// locks, returns whether the session holds all of them. This takes one round trip.
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If the future is dropped, the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond. In that case, the lock is probably lost.
     pub async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.pooled.active.still_holds().await
     }
 
-    /// Moves the connection to a new task, which pings it: see
+    /// Moves the connection to a new task that pings it periodically, like
     /// [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive).
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
-    /// `wait_timeout`, or if the server does not respond to the query for it.
+    /// Returns [`KeepAliveError`] if `interval` is zero or not less than the session's `wait_timeout`, or if the server
+    /// does not respond to the query for `wait_timeout`. The error contains the guard.
     ///
     /// # Panics
     ///
-    /// Panics if it is called outside a runtime of tokio.
+    /// Panics if called outside a tokio runtime.
     pub async fn keep_alive(self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
         keep_alive::keep_alive(self, interval).await
     }
 
-    /// Returns the names, each once, in the order in which they were acquired.
+    /// Returns the names of the guard's locks, without duplicates, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
         self.pooled.active.locks().as_slice()

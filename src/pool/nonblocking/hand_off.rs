@@ -1,4 +1,4 @@
-//! The end of a section: a release, or a hand-off to the next task.
+//! The end of a pooled section, which either releases the lock or hands it off to the next task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,29 +24,33 @@ use crate::{
 
 pub(super) type Turn<P, DB> = line::Turn<LockName, HandOff<P, DB>, Tasks>;
 
-/// The connection that is handed off from one task to the next. Its session was just seen to hold the lock. If it is
-/// dropped, the connection is closed.
+/// A connection in transit from one task to the next. The server has just confirmed that its session holds the lock. If
+/// this value is dropped, the connection is closed.
 pub(super) struct HandOff<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) armed: CloseOnDrop<Owned<P::Connection>>,
     pub(super) count: HandOffCount,
 }
 
-/// A section that holds its lock. If it is dropped, its session is discarded before its turns end: in the order of
-/// these fields.
+/// A pooled section that holds its lock. If this value is dropped, the session must be discarded before the section's
+/// turns in the queue end. The order of the fields ensures that.
 pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     pub(super) active: ActiveSection<Owned<P::Connection>>,
     pub(super) kill_on_drop: KillOnDrop<P, DB>,
-    /// `None` if another task may acquire such a lock, too.
+    /// The turn in the queue for the first lock. `None` for permits and for shared access, where other tasks may hold
+    /// the lock at the same time.
     pub(super) turn: Option<Turn<P, DB>>,
+    /// The turns for the remaining locks, if the section has several.
     pub(super) other_turns: Vec<Turn<P, DB>>,
     pub(super) count: HandOffCount,
-    /// Whether the lock can be handed off at all.
+    /// Whether this kind of section can hand off its lock. See `HandOffs::applies_to`.
     pub(super) supports_hand_off: bool,
 }
 
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
-    /// Ends the section. The lock is handed off only if the server says that it is held: a statement that the closure
-    /// has dropped may have left the connection out of sync.
+    /// Ends the section by handing off the lock if possible, and by releasing it otherwise.
+    ///
+    /// A hand-off always requires the server's confirmation that the lock is held. If the closure dropped the future of
+    /// a statement, the connection may be out of sync, and must not reach the next task.
     pub(super) async fn release_or_hand_off<T>(
         mut self,
         hand_offs: &HandOffs,
@@ -63,12 +67,13 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
         section
     }
 
-    /// Hands off or releases a lock that was just granted to a caller who has gone.
+    /// Hands off or releases a lock that the server has just granted for a caller that was cancelled.
     pub(super) async fn pass_on(self) {
         let _ = if self.supports_hand_off { self.hand_off(()).await.0 } else { self.release(()).await };
     }
 
-    /// Ends the section after a panic of the closure, whose raw SQL may have left a transaction in the session.
+    /// Ends the section after the closure has panicked. Closes the connection, because the closure may have left a
+    /// transaction open with raw SQL.
     pub(super) async fn end_after_panic(self) {
         let close = |mut conn| {
             drop(kill_on_drop(&mut conn));
@@ -81,20 +86,22 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
         self.release_with(value, drop).await
     }
 
+    /// Releases the lock, passes the connection to `dispose_of_conn`, and then ends the section's turns.
     async fn release_with<T>(self, value: T, dispose_of_conn: fn(P::Connection)) -> Section<T> {
         let Self { active, mut kill_on_drop, turn, other_turns, .. } = self;
         let Finished { conn: Owned(conn), section, was_killed } = active.finish(value).await;
         if !was_killed {
             kill_on_drop.disarm();
         }
-        // Before the turn ends, because the next task may need this connection.
+        // Dispose of the connection before ending the turn, because the next task may need this connection.
         dispose_of_conn(conn);
         drop(kill_on_drop);
         drop((turn, other_turns));
         section
     }
 
-    /// Hands off the lock to the next task, or releases it if that task has left. Returns the number of the hand-off.
+    /// Hands off the lock to the next task, or releases it if that task has left the queue. If the lock was handed off,
+    /// also returns the number of hand-offs since the server granted it.
     async fn hand_off<T>(self, value: T) -> (Section<T>, Option<u32>) {
         let Self { active, mut kill_on_drop, turn, count, .. } = self;
         let (section, armed) = active.keep(value);
@@ -116,7 +123,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     }
 }
 
-/// Releases locks that were kept for a section that did not come. Returns whether the session was killed.
+/// Releases a lock that was meant to be handed off to a task that has since left the queue. Returns whether the session
+/// was killed.
 async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -> bool {
     let (conn, tracker) = armed.parts();
     let released = tracker.release::<Nonblocking, _>(conn).await;
@@ -128,14 +136,15 @@ async fn release_kept<C: AnyOwnedConnection>(mut armed: CloseOnDrop<Owned<C>>) -
 
 const HAS_TURN: &str = "a lock that is handed off is in its turn";
 
-/// If this value is dropped, the session is killed if it still holds its lock. Otherwise, the server would finish the
-/// running statement before it notices that the connection is closed.
+/// Kills a session from another connection when dropped, if that session still holds its lock. Closing the session's
+/// own connection is not enough, because the server finishes a running statement before it notices the closed
+/// connection.
 ///
-/// The id comes from the server itself, which also confirms that this session holds the lock. So it can't be another
-/// session behind a proxy. It may be another one after a restart of the server, if that one has the same id and the
-/// same lock: its section is then `Lost`.
+/// The session's id was reported by the server itself, and the server confirms before the kill that this id still holds
+/// the lock. So a proxy can't cause the wrong session to be killed. After a server restart, however, a new session
+/// could have the same id and hold the same lock. That session would be killed, and its section would return `Lost`.
 pub(super) struct KillOnDrop<P: ConnectionPool<DB>, DB: NamedLockBackend> {
-    /// `None` once it is disarmed.
+    /// `None` after `disarm`, which cancels the kill.
     shared: Option<Arc<Shared<P, DB>>>,
     session: ConnectionId,
     names: Names,
@@ -160,14 +169,14 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Drop for KillOnDrop<P, DB> {
     }
 }
 
-/// How long to wait for a connection.
+/// How long [`kill`] waits for a connection on which to send `KILL`.
 const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn kill<P: ConnectionPool<DB>, DB: NamedLockBackend>(pool: &P, session: ConnectionId, names: Names) {
-    // A statement that outlasts this ends by itself.
+    // If no connection is available in time, skip the kill. The session then ends when its running statement finishes.
     let Ok(Ok(conn)) = timeout(CHECKOUT_TIMEOUT, pool.get()).await else { return };
     let mut armed = CloseOnDrop::new(Closable::new(Owned(conn)), LockTracker::new(names.clone()));
-    // All of them were acquired by that session.
+    // The session acquired all of the locks, so it is enough to check that it holds the first one.
     let _ = kill_holder::<Nonblocking, _>(armed.parts().0, session, names.first()).await;
     drop(armed.disarm());
 }

@@ -1,4 +1,5 @@
-//! The waits on the server that continue for the next caller, after their own caller was cancelled.
+//! Inherited waits: waits for a lock on the server that continue for the next caller after their own caller was
+//! cancelled.
 
 use std::{
     collections::HashMap,
@@ -12,9 +13,12 @@ use tokio::{runtime::Handle, task::AbortHandle};
 
 use crate::name::LockName;
 
+/// The future of an inherited wait. It is behind a mutex so that [`InheritedWaits::end`] can drop it from outside the
+/// task that polls it.
 type Wait = Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>;
 
-/// Each wait has the turn for its name, so there is at most one for a name.
+/// The inherited waits of a pool, by lock name. A wait owns the queue's turn for its name, so each name has at most one
+/// wait.
 #[derive(Default)]
 pub(super) struct InheritedWaits(Mutex<HashMap<LockName, (Weak<Wait>, AbortHandle)>>);
 
@@ -22,8 +26,8 @@ impl InheritedWaits {
     pub(super) fn spawn(&self, runtime: &Handle, name: &LockName, wait: impl Future<Output = ()> + Send + 'static) {
         let wait: Arc<Wait> = Arc::new(Mutex::new(Some(Box::pin(wait))));
         let polled = wait.clone();
-        // This is locked first, because the task may end its turn at once, and the next wait must be inserted after
-        // this one.
+        // Lock the map before spawning the task. The task may finish and end its turn at once, and the next wait for
+        // this name must not be inserted before this one, which would overwrite it.
         let mut waits = lock(&self.0);
         let task = runtime
             .spawn(poll_fn(move |cx| lock(&polled).as_mut().map_or(Poll::Ready(()), |wait| wait.as_mut().poll(cx))));
@@ -31,8 +35,8 @@ impl InheritedWaits {
         waits.insert(name.clone(), (Arc::downgrade(&wait), task.abort_handle()));
     }
 
-    /// Drops the wait here and now. An aborted task would drop it only when its runtime runs, and the session could
-    /// take the lock before that.
+    /// Drops the wait for `name` immediately, if there is one. Aborting its task is not enough: the runtime drops an
+    /// aborted task only when it next runs, and the session could acquire the lock in the meantime.
     pub(super) fn end(&self, name: &LockName) {
         let Some((wait, task)) = lock(&self.0).remove(name) else { return };
         drop(wait.upgrade().and_then(|wait| lock(&wait).take()));

@@ -1,4 +1,13 @@
-//! Tasks that wait for a lock without a connection each.
+//! The async `NamedLockPool`, which lets tasks wait for a lock without occupying a connection each.
+//!
+//! This file has the public methods and the builder. `section.rs` starts a section, `hand_off.rs` ends it, and
+//! `guard.rs` wraps it in a guard. `connection_pool.rs` abstracts over bb8 and deadpool. The parent module's overview
+//! defines the terms that the blocking pool uses too.
+//!
+//! Unlike a thread, a task can be cancelled at any `await`. If it is cancelled while it waits for the lock on the
+//! server, a background task may continue that wait for the next caller. This is called an *inherited wait*
+//! (`acquire.rs` and `inherited.rs`). If the task is cancelled while it holds the lock, its connection is closed and
+//! its session is killed (`KillOnDrop`).
 
 pub(crate) mod acquire;
 pub(crate) mod connection_pool;
@@ -23,15 +32,16 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// Sections on connections of a pool of bb8 or deadpool, with a queue in which tasks wait without a connection each.
+/// Runs sections on the connections of a bb8 or deadpool pool, and lets tasks wait for a lock without occupying a
+/// connection each.
 ///
-/// The tasks of this process that want the same lock queue in the process, first come, first served. At most one of
-/// them waits on the server, and uses a connection. The others use none. When a section ends and another task is next,
-/// the server confirms that the lock is still held. Then that task gets the connection *with the lock still held*. The
-/// blocking [`NamedLockPool`](crate::pool::NamedLockPool) says more, also about the timeout, and about what is not
-/// promised.
+/// Tasks that want the same lock wait in an in-process queue, first come, first served. Only the task at the front of
+/// the queue checks out a connection and waits on the server. When a section ends while another task is waiting, the
+/// server confirms that the lock is still held, and the waiting task gets the connection *with the lock still held*.
+/// This is called a *hand-off*. See the blocking [`NamedLockPool`](crate::pool::NamedLockPool) for more about
+/// hand-offs, the timeout, and what the pool does not promise.
 ///
-/// Make one `NamedLockPool` for a process (and pool) and clone it: a clone shares the queue.
+/// Create one `NamedLockPool` for each connection pool in your process, and clone it as needed. Clones share the queue.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -54,24 +64,28 @@ use crate::{
 ///
 /// # If a future is dropped
 ///
-/// A waiting task leaves the queue. If it was waiting on the server, the next task inherits that wait and its
-/// connection. If there is no next task, the connection is closed. The session of a running section is killed, by a
-/// second connection of the pool if its statement still runs. Then it is the next task's turn. See
+/// If the section is still waiting, it leaves the queue. If it was already waiting on the server, the next task in the
+/// queue inherits that wait and its connection. If there is no next task, the connection is closed.
+///
+/// If the section is running, its session is killed, and then the next task gets its turn. If one of the section's
+/// statements is still executing, the pool uses a second connection to kill the session. See
 /// [Cancellation](crate::docs::nonblocking#cancellation).
 ///
 /// # What it does not promise
 ///
-/// The limits of the blocking `NamedLockPool` apply. In addition, **a section inside another section over the same lock
-/// waits until its timeout**. A task may run several sections concurrently, so the queue can't know that one of them
-/// waits for itself. Use the connection that the closure gets: there, it is
-/// [`AlreadyHeld`](NamedLockError::AlreadyHeld). Tasks that deadlock wait until their timeouts, too. Acquire locks
-/// together, with [`NamedLock::all_of`].
+/// The limits of the blocking `NamedLockPool` apply. In addition, **a section that is nested in another section for the
+/// same lock waits until its timeout**. The queue can't detect this mistake, because a task may legitimately run
+/// several sections concurrently. Run a nested section on the connection that is passed to the closure, where the same
+/// mistake returns [`AlreadyHeld`](NamedLockError::AlreadyHeld).
 ///
-/// **A section that nobody polls keeps its lock.** When its turn has come, it may have been handed the lock, and then
-/// neither its timeout nor that of others ends it. This happens to a future that is pinned outside of a `select!` whose
-/// other branches take long. Spawn such a section as a task.
+/// Tasks that deadlock also wait until their timeouts. To avoid deadlocks, acquire the locks together with
+/// [`NamedLock::all_of`].
 ///
-/// The backend `DB` is inferred. Where the type is written out for an `AsyncMariadbConnection`, it is
+/// **A section whose future is not polled keeps its lock.** A queued section can be handed the lock while its future is
+/// not being polled. No timeout frees the lock in that state. This can happen to a future that is pinned outside a
+/// `select!` whose other branches take a long time. Spawn such a section as a task instead.
+///
+/// The backend `DB` is inferred. If you need to write out the type for a pool of `AsyncMariadbConnection`, use
 /// `NamedLockPool<P, Mariadb>`.
 pub struct NamedLockPool<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql>(Arc<Shared<P, DB>>);
 
@@ -90,32 +104,31 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         Self::builder(pool).build()
     }
 
-    /// Returns a builder, to set options.
+    /// Returns a builder for a `NamedLockPool` with custom options.
     pub fn builder(pool: P) -> NamedLockPoolBuilder<P, DB> {
         NamedLockPoolBuilder::new(pool)
     }
 
-    /// Returns the pool of the connections.
+    /// Returns the underlying connection pool.
     #[must_use]
     pub fn pool(&self) -> &P {
         &self.0.pool
     }
 
-    /// Returns how many tasks of this process queue for the lock now, without a connection. The task whose turn it is,
-    /// which holds the lock or waits for it on the server, does not count.
+    /// Returns how many tasks of this process are currently queuing for the lock, without a connection. The count
+    /// excludes the task at the front of the queue, which holds the lock or waits for it on the server.
     #[must_use]
     pub fn waiting(&self, name: &LockName) -> usize {
         self.0.queue.waiting(name)
     }
 
-    /// Returns how many tasks queue for any lock now.
+    /// Returns how many tasks are currently queuing for any lock.
     #[must_use]
     pub fn total_waiting(&self) -> usize {
         self.0.queue.total_waiting()
     }
 
-    /// Waits for the lock for at most `timeout`, then runs `work` on a connection of the pool whose session holds the
-    /// lock.
+    /// Waits up to `timeout` for the lock, then runs `work` on a pooled connection whose session holds the lock.
     ///
     /// # Errors
     ///
@@ -141,7 +154,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another task or session holds
     /// it.
     ///
-    /// It waits for a connection as the pool's own checkout does.
+    /// This method does wait for a connection, for as long as the pool's own checkout would.
     ///
     /// # Errors
     ///
@@ -164,8 +177,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { if_free(section?.run(work).await) }
     }
 
-    /// Acquires the lock, begins a transaction, runs `work`, commits, and only then releases the lock or hands it off:
-    /// see [`NamedLock::run_transaction`](crate::NamedLock::run_transaction).
+    /// Acquires the lock, runs `work` in a transaction, and commits. The lock is released or handed off only after the
+    /// commit. See [`NamedLock::run_transaction`](crate::NamedLock::run_transaction).
     ///
     /// The transaction takes two round trips, `BEGIN` and `COMMIT`.
     ///
@@ -174,8 +187,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
+    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn with_named_lock_transaction<'a, T, E, F>(
         &self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -194,8 +207,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run_transaction(work).await }
     }
 
-    /// Runs `work` under `lock`, like [`NamedLock::run`], on a connection of the pool. While it queues, it uses no
-    /// connection.
+    /// Runs `work` under `lock` on a connection of the pool, like [`NamedLock::run`]. The caller occupies no connection
+    /// while it waits in the queue.
     ///
     /// # Errors
     ///
@@ -213,8 +226,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run(work).await?.into_result() }
     }
 
-    /// Runs `work` if the lock is free, as [`try_with_named_lock`](Self::try_with_named_lock) does, whatever the lock's
-    /// timeout.
+    /// Runs `work` if the lock is free, like [`try_with_named_lock`](Self::try_with_named_lock). The timeout of `lock`
+    /// is ignored.
     ///
     /// # Errors
     ///
@@ -232,7 +245,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { if_free(section?.run(work).await) }
     }
 
-    /// Like [`run`](Self::run), with `work` inside a transaction.
+    /// Runs `work` like [`run`](Self::run), but inside a transaction.
     ///
     /// The transaction takes two round trips, `BEGIN` and `COMMIT`.
     ///
@@ -240,8 +253,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
     ///
     /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
-    /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
+    /// [`Lost`](NamedLockError::Lost) is returned **after a successful commit**, so retrying on that error would write
+    /// the data twice. See [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, T, E, F>(&self, lock: &NamedLock, work: F) -> impl Future<Output = Result<T, E>> + Send
     where
         T: Send + 'a,
@@ -255,11 +268,12 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPool<P, DB> {
         async move { section?.run_transaction(work).await }
     }
 
-    /// Like [`run`](Self::run), for a closure that may return any type. You get its value even if the lock was lost.
+    /// Runs `work` like [`run`](Self::run), but accepts a closure that returns any type. You get the closure's value
+    /// even if the lock was lost.
     ///
     /// # Errors
     ///
-    /// Returns an error only if `work` has not run. [`Section::error`] has what went wrong later.
+    /// Returns an error only if `work` has not run. Any later failure is reported in [`Section::error`].
     pub fn section<'a, T, F>(
         &self,
         lock: &NamedLock,
@@ -287,7 +301,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> fmt::Debug for NamedLockPool<P
     }
 }
 
-/// The options of a [`NamedLockPool`].
+/// A builder for a [`NamedLockPool`].
 #[must_use = "options do nothing without `build`"]
 pub struct NamedLockPoolBuilder<P: ConnectionPool<DB>, DB: NamedLockBackend = Mysql> {
     pool: P,
@@ -309,8 +323,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> NamedLockPoolBuilder<P, DB> {
         self
     }
 
-    /// Sets how long tasks may keep passing the lock on before it is released, counted from the server's grant. A
-    /// section that runs at the end of that time is not interrupted. It is the last one before the release.
+    /// Sets how long tasks may keep handing off a lock before it is released, counted from when the server granted it.
+    /// A section that is still running when this time is up is not interrupted, and releases the lock when it ends.
     ///
     /// Defaults to 50 ms.
     pub fn max_hand_off_time(mut self, time: Duration) -> Self {

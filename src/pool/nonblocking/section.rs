@@ -1,4 +1,5 @@
-//! The start of a section: queue, checkout, server.
+//! The start of a pooled section, which waits in the queue, checks out a connection, and acquires the lock on the
+//! server.
 
 use std::{
     any::Any,
@@ -36,7 +37,7 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// A section that waits for its lock, with the time that it has spent so far.
+/// A section that has not acquired its lock yet, together with the time that it has spent waiting so far.
 pub(super) struct PooledSection<P: ConnectionPool<DB>, DB: NamedLockBackend> {
     shared: Arc<Shared<P, DB>>,
     lock: NamedLock,
@@ -50,7 +51,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         Ok(Self { shared: locks.0.clone(), lock, request, wait_times: WaitTimes::default() })
     }
 
-    /// Runs `work` when it is its turn and the lock is held.
+    /// Waits for the lock, runs `work`, and then releases the lock or hands it off.
     pub(super) async fn run<T, F>(self, work: F) -> Result<Section<T>, NamedLockError>
     where
         T: Send,
@@ -79,9 +80,9 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
-    /// Waits until it is its turn and the lock is held.
+    /// Waits until this section has its turn in the queue and holds the lock.
     pub(super) async fn enter(mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
-        // The future may have been created long before this first poll.
+        // Restart the timeout, because the future may have been created long before this first poll.
         self.request.deadline = self.lock.timeout.start();
         let pooled = self.wait_and_begin().await;
         let (hand_offs, names) = (&self.shared.hand_offs, self.lock.names());
@@ -108,7 +109,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         };
         let (turn, other_turns) = turns;
         turn.iter().chain(&other_turns).for_each(|turn| turn.set_holder(active.session().get()));
-        // Permits are acquired in turn, and held beside each other.
+        // Several sections can hold permits at the same time. So a section that has acquired a permit ends its turn in
+        // the queue here, which lets the next section acquire another permit.
         let turn = turn.filter(|_| self.request.is_exclusive());
         let kill_on_drop = KillOnDrop::new(&self.shared, active.session(), active.locks());
         Ok(PooledLock { active, kill_on_drop, turn, other_turns, count, supports_hand_off })
@@ -120,12 +122,14 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         takes_hand_off: bool,
     ) -> Result<(Turn<P, DB>, Option<HandOff<P, DB>>), NamedLockError> {
         let (name, deadline) = (&self.lock.names()[index], self.request.deadline);
+        // If this caller times out or is cancelled, an inherited wait for the lock may no longer be needed.
         let on_leave = scopeguard::guard((), |()| self.shared.end_unwanted_wait(name));
         let turn = tasks::enter(&self.shared.queue, name, deadline, takes_hand_off).await;
         if turn.is_some() {
             ScopeGuard::into_inner(on_leave);
         }
-        // Without the lock, a turn that comes when the time is up is of no use.
+        // If the turn comes after the deadline, there is no time left to acquire the lock. Keep such a turn only if the
+        // lock was handed off with it.
         let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_expired());
         turn.ok_or_else(|| timed_out_in_queue(name, deadline, self.shared.queue.holder(name)))
     }
@@ -139,8 +143,8 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         conn.map_err(|source| self.wait_times.no_connection(&self.lock.names()[0], deadline, source))
     }
 
-    /// Acquires the locks, on another connection if this one turns out to be stale, for example because the server was
-    /// restarted.
+    /// Checks out a connection and acquires the locks on it. If the connection turns out to be broken, for example
+    /// because the server was restarted, retries on another connection.
     async fn begin(&mut self, turns: &mut Turns<P, DB>) -> Result<ActiveSection<Owned<P::Connection>>, NamedLockError> {
         let deadline = self.request.deadline;
         let mut retries_left = self.shared.pool.size();
