@@ -1,15 +1,15 @@
-//! How a section reaches its connection, and what it passes to its closure.
+//! Gives a section uniform access to its connection, and to the value that it passes to the closure.
 
 use std::ops::DerefMut;
 
-/// A connection that is borrowed, owned, or inside a value of the application.
+/// Access to a connection that is borrowed, owned, or contained in a value of the application.
 pub(crate) trait Access {
     /// The connection.
     type Target;
-    /// What the closure gets: the connection, or the value around it.
+    /// The type that the closure receives, which is either the connection or the value that contains it.
     type Outer: ?Sized;
 
-    /// This may call the application, and so may panic.
+    /// Returns the connection. This method may call the application's code, and so may panic.
     fn connection(&mut self) -> &mut Self::Target;
 
     fn outer(&mut self) -> &mut Self::Outer;
@@ -28,7 +28,7 @@ impl<P: DerefMut<Target: Sized>> Access for P {
     }
 }
 
-/// The arguments of `run_within`.
+/// Access to a connection inside a value of the application, as passed to `run_within`.
 pub(crate) struct Within<'a, O: ?Sized, G> {
     pub(crate) outer: &'a mut O,
     pub(crate) to_connection: G,
@@ -47,7 +47,7 @@ impl<O: ?Sized, C, G: FnMut(&mut O) -> &mut C> Access for Within<'_, O, G> {
     }
 }
 
-/// The access of an outer section, lent to an inner one.
+/// A mutable borrow of an outer section's [`Access`], for use by an inner section.
 pub(crate) struct Reborrowed<'a, P>(pub(crate) &'a mut P);
 
 impl<P: Access> Access for Reborrowed<'_, P> {

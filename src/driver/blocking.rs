@@ -1,4 +1,4 @@
-//! Diesel's blocking connections: their futures are always ready.
+//! The driver for Diesel's blocking connections. Its methods block, so their futures are always ready.
 
 use std::{
     pin::pin,
@@ -39,7 +39,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
         query(conn, statement, |_, error| error)
     }
 
-    /// The number is read before the cache is emptied, which would overwrite it.
+    /// Reads the error number before the statement cache is cleared, because clearing the cache overwrites the number.
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Mysql: QueryMetadata<S::SqlType>,
@@ -85,8 +85,8 @@ impl<C: AnyConnection> Driver<C> for Blocking {
 
     async fn kill_own(conn: &mut C) -> bool {
         if Self::execute(conn, KillOwn).await.is_err() {
-            // The server may prepare no more statements (`max_prepared_stmt_count`). If the session was killed, this
-            // fails at once.
+            // The server may have refused to prepare the statement (`max_prepared_stmt_count`), so also send it as
+            // text. If the session was already killed, this second attempt fails at once.
             let _ = conn.batch_execute(&kill_own());
         }
         true
@@ -119,6 +119,7 @@ impl<C: AnyConnection> Driver<C> for Blocking {
     }
 }
 
+/// Sends a query and reads its row. After a failure, `map_error` runs before the statement cache is cleared.
 fn query<C: AnyConnection, S: Statement, E>(
     conn: &mut C,
     statement: &S,

@@ -1,8 +1,8 @@
-//! Empties Diesel's statement cache, and keeps the application's setting of it.
+//! Clears Diesel's statement cache, while preserving whether the application has enabled it.
 //!
-//! When a cached statement that has failed is executed again, libmariadb may hang for ever, and libmysqlclient may
-//! repeat the old error. Diesel can only drop it by switching the whole cache off, and does not tell whether the cache
-//! was on.
+//! If a cached statement has failed and is executed again, libmariadb may hang forever, and libmysqlclient may repeat
+//! the old error. The only way to evict the statement is to disable the whole cache. Diesel does not report whether the
+//! cache was enabled, so we find that out with a *probe* of two statements before we disable it.
 
 use diesel::{
     connection::CacheSize,
@@ -14,30 +14,32 @@ use scopeguard::ScopeGuard;
 use super::{connection::AnyConnection, hook, kind::wraps_async};
 use crate::statement::backend::NamedLockBackend;
 
-/// `KILL QUERY` may interrupt the probe, too.
+/// How often the probe of the cache setting is attempted, because `KILL QUERY` may interrupt it.
 const PROBE_ATTEMPTS: usize = 10;
 
-/// Sends a cached query, and empties the cache if that fails.
+/// Calls `send`, which sends a cached query, and clears the cache if the query fails.
 pub(super) fn clear_on_error<C: AnyConnection, T, E>(
     conn: &mut C,
     send: impl FnOnce(&mut C) -> Result<T, E>,
 ) -> Result<T, E> {
-    // After a hook of the application has panicked, no probe can be sent.
+    // If an instrumentation hook panics, we can't probe the cache setting, so the guard just disables the cache.
     let mut conn = scopeguard::guard(conn, switch_off);
     let result = send(*conn);
     let conn = ScopeGuard::into_inner(conn);
     result.inspect_err(|_| clear(conn))
 }
 
-/// Empties the cache after a failed statement.
+/// Clears the cache after a failed statement, unless the connection wraps an async one.
 pub(crate) fn clear<C: AnyConnection>(conn: &mut C) {
-    // That driver never hangs on a failed statement, and would leave all cached ones open on the server.
+    // mysql_async never hangs on a failed statement, and clearing its cache would leave all the cached statements open
+    // on the server.
     if !wraps_async::<C>() {
         clear_on_any_driver(conn);
     }
 }
 
-/// Empties the cache. If its setting can't be found out, it stays off, which is slower but never wrong.
+/// Clears the cache. If the probe can't determine whether the cache was enabled, the cache stays disabled, which is
+/// slower but always correct.
 ///
 /// The probe overwrites the server's record of the last error.
 pub(crate) fn clear_on_any_driver<C: AnyConnection>(conn: &mut C) {
@@ -55,7 +57,10 @@ fn switch_off<C: AnyConnection>(conn: &mut C) {
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
 }
 
-/// Both probes have the same key. So with a cache, the first is executed twice, and only the second would affect a row.
+/// Returns whether the statement cache is enabled.
+///
+/// The two statements have the same cache key. With a cache, the `SET` is therefore executed twice and affects no row.
+/// Without a cache, the `SELECT` is executed and affects one row.
 fn is_on<C: AnyConnection>(conn: &mut C) -> QueryResult<bool> {
     conn.execute_returning_count(&Probe("SET @diesel_named_lock_probe = 0"))?;
     Ok(conn.execute_returning_count(&Probe("SELECT 1 LIMIT 1 INTO @diesel_named_lock_probe"))? == 0)

@@ -1,7 +1,8 @@
-//! Closes an async connection that is only borrowed, in any state and without waiting.
+//! Closes a borrowed async connection, in any state and without waiting.
 //!
-//! diesel-async has no function for that. But mysql_async closes its socket, before any I/O, if a prepared statement is
-//! executed without its parameters. So a section remembers the first statement that it prepares.
+//! diesel-async has no function for this purpose. However, mysql_async closes its socket, before any I/O, if a prepared
+//! statement is executed without its parameters. So a section remembers the first statement that it prepares, and
+//! executes that statement without parameters when it needs to close the connection.
 
 use std::{
     any::TypeId,
@@ -29,20 +30,22 @@ use crate::statement::{
     session::kill_own,
 };
 
-/// What the async driver works on: a connection, or a [`Closable`] around one.
+/// The argument of the async driver, which is either a bare connection or a [`Closable`] around one.
 pub(crate) trait Handle {
     type Conn: AnyConnection;
 
     fn conn(&mut self) -> &mut Self::Conn;
 
-    /// Notes a query that is about to be sent.
+    /// Remembers a query that is about to be sent, so that `close_socket` can use it later.
     fn remember<Q: Sql>(&mut self, _query: &Q) {}
 
-    /// Closes the socket, if a remembered query is prepared.
+    /// Closes the socket. Has no effect unless the remembered query is in the statement cache.
     fn close_socket(&mut self) {}
 
-    /// Closes the connection. If nothing is prepared, this can only ask the server to kill the session. That can't be
-    /// sent while rows arrive, and is not read while the session waits for a lock.
+    /// Closes the socket if possible, and otherwise asks the server to kill the session.
+    ///
+    /// The `KILL` is a weaker fallback for when no statement is prepared. It can't be sent while rows are arriving, and
+    /// the server does not read it while the session waits for a lock.
     fn hang_up(&mut self) {
         self.close_socket();
         let _ = poll_once(unconstrained(self.conn().batch_execute(&kill_own())));
@@ -57,7 +60,7 @@ impl<C: AnyConnection> Handle for C {
     }
 }
 
-/// The connection of a section, with the statement that can close it.
+/// The connection of a section, together with a remembered statement that can be used to close its socket.
 pub(crate) struct Closable<P: Access> {
     pub(crate) conn: P,
     execute_without_values: Option<fn(&mut P::Target, usize)>,
@@ -96,14 +99,14 @@ impl<P: Access<Target: AnyConnection>> Handle for Closable<P> {
     fn close_socket(&mut self) {
         if let Some(execute) = self.execute_without_values {
             block_socket_io();
-            // The first call may get no further than freeing an uncached statement.
+            // Execute twice, because the first call may only get as far as freeing an earlier, uncached statement.
             execute(self.conn.connection(), self.bind_count);
             execute(self.conn.connection(), self.bind_count);
         }
     }
 }
 
-/// Counts the parameters once for each type of query, since that allocates.
+/// Returns the number of parameters of `query`. The result is cached per query type, because counting allocates.
 fn bind_count(id: TypeId, query: &dyn QueryFragment<Mysql>) -> usize {
     static COUNTS: Mutex<BTreeMap<TypeId, usize>> = Mutex::new(BTreeMap::new());
     *COUNTS.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_insert_with(|| {
@@ -112,12 +115,14 @@ fn bind_count(id: TypeId, query: &dyn QueryFragment<Mysql>) -> usize {
     })
 }
 
-/// Has the cache key of `Q`, and this many parameters. They have no types, so diesel-async passes none of them on.
+/// A statement with the cache key of `Q` and the given number of parameters. The parameters have no types, so
+/// diesel-async passes none of them to mysql_async.
 struct WithoutValues<Q>(usize, PhantomData<Q>);
 
 impl<DB: NamedLockBackend, Q> QueryFragment<DB> for WithoutValues<Q> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // If `Q` is not in the cache, nothing may be sent. mysql_async refuses a text with both kinds of placeholders.
+        // This text is used only if `Q` is not in the cache, and must never reach the server. mysql_async refuses the
+        // text because it mixes positional and named placeholders.
         out.push_sql("DO ?, :close_connection");
         let mut parameters = RawBytesBindCollector::<DB>::new();
         parameters.binds.resize(self.0, None);
@@ -130,11 +135,11 @@ impl<Q: QueryId> QueryId for WithoutValues<Q> {
     const HAS_STATIC_QUERY_ID: bool = true;
 }
 
-/// Uses up the task's budget, so that tokio writes nothing to a socket until the task has yielded. Has no effect
-/// outside a runtime.
+/// Uses up the task's cooperative budget, so that tokio writes nothing to any socket until the task has yielded. Has no
+/// effect outside a runtime.
 ///
-/// A waiting session notices a closed socket only if no unread byte precedes the end, not even the closing alert of
-/// TLS.
+/// A session that is waiting for a lock notices a closed socket only if no unread bytes precede the end of the stream.
+/// Even the closing alert of TLS would hide the end from the session.
 fn block_socket_io() {
     const MORE_THAN_THE_BUDGET: usize = 1024;
     (0..MORE_THAN_THE_BUDGET).find(|_| poll_once(consume_budget()).is_pending());

@@ -1,4 +1,4 @@
-//! The public traits that say which blocking connections support named locks.
+//! The public traits for blocking connections that support named locks.
 
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
@@ -7,10 +7,10 @@ use diesel::{connection::LoadConnection, mysql::Mysql};
 
 use crate::statement::backend::NamedLockBackend;
 
-/// A Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
+/// A Diesel connection to MySQL or MariaDB, whether standalone, pooled by r2d2, or from your own connection manager.
 ///
-/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that
-/// accept any of them:
+/// This trait is implemented automatically for every such connection. Use it as the bound of a function that accepts
+/// any of them:
 ///
 /// ```
 /// use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::statement::backend::NamedLockBackend;
 /// }
 /// ```
 ///
-/// It implies the backend `Mysql`, so such a function can send its own queries. For `MariadbConnection`, write
-/// `NamedLockConnection<Mariadb>`, and for both, [`AnyConnection`].
+/// By default, the bound implies the `Mysql` backend, so the function can also send its own queries. For
+/// `MariadbConnection`, write `NamedLockConnection<Mariadb>`. To accept both backends, use [`AnyConnection`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",
@@ -37,9 +37,10 @@ pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: LoadConnection<Back
 
 impl<C: AnyConnection> NamedLockConnection<C::Backend> for C {}
 
-/// A [`NamedLockConnection`] of any supported backend: `Mysql`, or with the feature `mariadb` also `Mariadb`.
+/// A [`NamedLockConnection`] with any supported backend. `Mysql` is always supported, and `Mariadb` needs the `mariadb`
+/// feature.
 ///
-/// The functions of this crate take it. There is nothing to implement.
+/// The functions of this crate use this trait as their bound. It is implemented automatically.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking Diesel connection that supports named locks",
     note = "pass a connection from `pool.get()?`, not the pool itself",

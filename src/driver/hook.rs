@@ -1,6 +1,7 @@
-//! An `Instrumentation` that records whether a statement has failed, which no query can tell afterwards.
+//! An `Instrumentation` hook that records whether a statement has failed. No query can find that out afterwards.
 //!
-//! A connection has one hook, and hooks can't be chained. So a connection with a hook of the application gets none.
+//! A connection has only one hook, and hooks can't be chained. So our hook is not installed if the application has set
+//! its own.
 
 use std::any::Any;
 
@@ -18,7 +19,8 @@ impl Instrumentation for Hook {
     }
 }
 
-/// Installs the hook if the connection has none. The cache of the async driver is never cleared, so it needs none.
+/// Installs our hook if the connection has no hook yet. A wrapped async connection needs no hook, because its cache is
+/// not cleared after failures.
 pub(super) fn install<C: AnyConnection>(conn: &mut C) {
     let type_of = |hook: &dyn Instrumentation| (hook as &dyn Any).type_id();
     if type_of(conn.instrumentation()) == type_of(&*DynInstrumentation::none()) && !wraps_async::<C>() {
@@ -26,7 +28,7 @@ pub(super) fn install<C: AnyConnection>(conn: &mut C) {
     }
 }
 
-/// Returns whether a statement has failed since the cache was last cleared, or `None` without the hook.
+/// Returns whether a statement has failed since the cache was last cleared, or `None` if our hook is not installed.
 pub(crate) fn has_failed<C: AnyConnection>(conn: &mut C) -> Option<bool> {
     conn.instrumentation().downcast_ref::<Hook>().map(|hook| hook.has_failed)
 }
@@ -37,7 +39,8 @@ pub(super) fn reset<C: AnyConnection>(conn: &mut C) {
     }
 }
 
-/// Sends a query that is not cached, so that its failure is no reason to clear the cache.
+/// Calls `send` without recording a failure. Use this for an uncached query, whose failure is no reason to clear the
+/// cache.
 pub(super) fn ignore_failure<C: AnyConnection, T>(conn: &mut C, send: impl FnOnce(&mut C) -> T) -> T {
     let had_failed = has_failed(conn);
     let result = send(conn);

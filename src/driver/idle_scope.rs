@@ -1,7 +1,8 @@
-//! Lets the statements of a holder outlast a stall of the network, since the server keeps its locks for the idle limit.
+//! Extends the time limit for responses while a lock is held under an idle limit.
 //!
-//! A closure gets the bare connection, which has no room for a setting of this crate. So the limit is local to the
-//! holder's future.
+//! The server keeps the session's locks until the idle limit expires, so the holder's statements can afford to wait out
+//! a network stall. The closure receives the bare connection, in which this crate can't store a setting. The idle limit
+//! is therefore kept in a task-local variable, which is set while the holder's future is polled.
 
 use std::{pin::Pin, ptr, time::Duration};
 
@@ -13,7 +14,8 @@ tokio::task_local! {
     static CURRENT: IdleScope;
 }
 
-/// The idle limit of one connection, which must not move while this is in use.
+/// The idle limit of one connection. The connection is identified by its address, so it must not move while the scope
+/// is in use.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct IdleScope {
     address: usize,
@@ -21,12 +23,13 @@ pub(crate) struct IdleScope {
 }
 
 impl IdleScope {
-    /// Without a limit, the scope of an outer section continues.
+    /// Returns a scope that applies `limit` to `conn`. If `limit` is `None`, returns the scope of the outer section.
     pub(crate) fn new<C: AnyConnection>(conn: &mut C, limit: Option<Duration>) -> Self {
         if limit.is_some() { Self { address: address(conn), limit } } else { Self::current() }
     }
 
-    /// The future is borrowed, so that nested sections come no closer to the compiler's recursion limit.
+    /// Runs `future` in this scope. The future is borrowed so that this wrapper does not bring nested sections closer
+    /// to the compiler's recursion limit.
     pub(crate) fn run<F: Future>(self, future: Pin<&mut F>) -> TaskLocalFuture<Self, Pin<&mut F>> {
         CURRENT.scope(self, future)
     }
@@ -42,15 +45,17 @@ pub(crate) fn idle_limit<C: AnyConnection>(conn: &mut C) -> Option<Duration> {
     scope.limit.filter(|_| scope.address == address(conn))
 }
 
-/// Returns how long a response may take. The last third of an idle limit is left for the time between two pings, and
-/// for stopping the work.
+/// Returns how long to wait for a response: two thirds of the idle limit, but at least [`RESPONSE_LIMIT`]. The last
+/// third is reserved for the interval between two pings, and for stopping the closure's work.
 pub(super) fn response_limit<C: AnyConnection>(conn: &mut C) -> Duration {
-    // A connection that is marked broken may be out of sync, and then no response is worth waiting for.
+    // Don't extend the limit for a connection that is marked as broken. It may be out of sync, in which case its
+    // responses are not worth waiting for.
     let limit = idle_limit(conn).filter(|_| status::depth(conn).is_ok());
     limit.map_or(RESPONSE_LIMIT, |limit| RESPONSE_LIMIT.max(limit * 2 / 3))
 }
 
-/// The address of the status is the same for a pooled connection and for the plain one inside it.
+/// Returns the address of Diesel's transaction status, which identifies the connection. This address is the same for a
+/// pooled connection and for the connection that it wraps.
 fn address<C: AnyConnection>(conn: &mut C) -> usize {
     ptr::from_mut(status::status(conn)).addr()
 }

@@ -1,25 +1,26 @@
-//! What the type of a connection reveals about its pool and its driver.
+//! Infers the pool and the driver of a connection from the name of its type.
 //!
-//! Diesel's traits tell neither, and the types can't be named here without linking their client libraries. So this
-//! reads the names of the types. Rust does not guarantee their format, but a name that is not recognised only makes a
-//! recovery slower.
+//! Diesel's traits expose neither the pool nor the driver, and we can't refer to the concrete types without linking
+//! their client libraries. Rust does not guarantee the format of type names, but an unrecognised name only makes
+//! recovery from an error slower.
 
 use std::any::type_name;
 
 use super::connection::AnyConnection;
 
 const POOLS: [&str; 4] = ["r2d2", "bb8", "deadpool", "mobc"];
-/// The crates whose pools, managers and connections act on the mark. With diesel-async 0.9, mobc does not.
+/// The crates whose pools, managers and connections discard a connection that is marked as broken. mobc is missing
+/// because it does not do so with diesel-async 0.9.
 const CRATES_THAT_CLOSE_BROKEN: [&str; 6] = ["r2d2", "bb8", "deadpool", "diesel", "diesel_async", "diesel_named_lock"];
 
-/// What becomes of a connection that is marked broken.
+/// What happens to a connection after it is marked as broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pooling {
-    /// No pool is visible, so the application may keep using it.
+    /// The type names no known pool, so the application may keep using the connection.
     Plain,
-    /// Its pool closes it.
+    /// The pool closes the connection.
     HeedsMark,
-    /// Its pool may hand it out again, as long as the session responds.
+    /// The pool may hand the connection out again, as long as its session responds.
     MayIgnoreMark,
 }
 
@@ -35,12 +36,12 @@ impl Pooling {
     }
 }
 
-/// Whether a blocking connection is an `AsyncConnectionWrapper`, or wraps one.
+/// Returns whether a blocking connection is an `AsyncConnectionWrapper`, or contains one.
 pub(super) fn wraps_async<C: AnyConnection>() -> bool {
     crates::<C::Row<'_, '_>>().any(|name| name == "diesel_async")
 }
 
-/// Returns the crates of a type and of its parameters.
+/// Returns the names of the crates that define `T` and its type parameters.
 fn crates<T>() -> impl Iterator<Item = &'static str> {
     type_name::<T>().split(['<', ' ']).filter_map(|path| Some(path.split_once("::")?.0))
 }

@@ -1,4 +1,29 @@
-//! The drivers, which send statements, and the access to Diesel's inner state.
+//! Sends statements over blocking and async connections, and accesses Diesel's internal state.
+//!
+//! The crate's protocols are written once, as `async fn` over the [`Driver`] trait. `blocking::Blocking` implements the
+//! trait for Diesel's connections, and its futures are always ready, so `blocking::ready` can run a protocol without a
+//! runtime. `nonblocking::Nonblocking` implements the trait for diesel-async. The unit tests use the fake driver in
+//! `test_doubles`.
+//!
+//! Each of the two real drivers has its own hazard:
+//!
+//! - On a blocking connection, a cached statement that has failed may hang or fail when it is executed again. `cache`
+//!   clears Diesel's statement cache to prevent that, and `hook` detects failures of the application's statements.
+//! - On an async connection, a dropped future leaves its response unread, and the next statement receives that
+//!   response. The driver detects this with a nonce and a time limit (`out_of_sync`, `idle_scope`), and `close` closes
+//!   the socket of a cancelled section.
+//!
+//! Both drivers use `retry` to retry failed statements and to read the server's error number. `connection` defines the
+//! public connection traits, and `access` lets a section reach a connection that is borrowed, owned or wrapped.
+//! `transaction` and `prepared_transaction` send transaction statements without Diesel's transaction manager.
+//!
+//! # Terms
+//!
+//! - A connection is *marked as broken* by putting Diesel's transaction manager into its error state (`status`). That
+//!   needs no I/O, and makes most pools close the connection. `kind` recognises the pools that are known to do so.
+//! - A connection is *out of sync* if its responses can no longer be matched to its queries.
+//! - A *hook* is the `Instrumentation` of a connection. An application's hook runs during every statement, so any
+//!   statement may panic.
 
 pub(crate) mod access;
 pub(crate) mod blocking;
@@ -31,24 +56,25 @@ use crate::statement::{
     backend::{FromRow, Mariadb, Sql},
 };
 
-/// How long a server may take for a response, beyond a wait for a lock, before its connection counts as dead.
+/// How long to wait for a response before the connection counts as dead. Any time that the statement may spend waiting
+/// for a lock is added to this limit.
 pub(crate) const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
-/// The operations that the protocol needs on a connection of type `C`.
+/// The operations that the protocols need on a connection of type `C`.
 ///
-/// The implementing types are empty, and the connection is an argument: a driver that borrowed the connection would
-/// make the futures of async callers not `Send` (rust-lang/rust#100013).
+/// The implementing types are empty, and each method takes the connection as an argument. If a driver borrowed the
+/// connection instead, the futures of async callers would not be `Send` (rust-lang/rust#100013).
 pub(crate) trait Driver<C> {
-    /// Whether a statement can be cancelled, or abandoned after a time limit.
+    /// Whether the caller can stop waiting for a statement, by dropping its future or after a time limit.
     const IS_ASYNC: bool = false;
 
-    /// Sends a query and reads its response. If it fails, what the connection has prepared is dropped.
+    /// Sends a query and reads its response. If a cached query fails, the blocking driver clears the statement cache.
     async fn query<S: Statement>(conn: &mut C, statement: &S) -> QueryResult<S::Response>
     where
         Mysql: QueryMetadata<S::SqlType>,
         Mariadb: QueryMetadata<S::SqlType>;
 
-    /// Sends a query like `query`, and returns a failure with the server's error number.
+    /// Sends a query like `query`. If the query fails, also reads the server's error number.
     async fn query_diagnosed<S: Statement>(conn: &mut C, statement: &S) -> Result<S::Response, Failed>
     where
         Self: Sized,
@@ -75,21 +101,22 @@ pub(crate) trait Driver<C> {
     /// Executes a statement that may wait for locks of other sessions, and returns the number of rows that it affects.
     async fn change<S: Sql>(conn: &mut C, statement: S) -> QueryResult<usize>;
 
-    /// Call it after a cached statement has failed in `execute` or `change`, once its error number is read.
-    /// libmysqlclient would otherwise return the same error for ever.
+    /// Clears the statement cache. Call this after a cached statement has failed in `execute` or `change`, once its
+    /// error number has been read. Otherwise libmysqlclient would return the same error forever.
     fn clear_cache(_conn: &mut C) {}
 
-    /// Clears the cache if a statement has failed since the last section, and watches for failures from now on.
+    /// Clears the statement cache if a statement has failed since the last section, and starts to watch for failures.
     fn prepare_for_section(_conn: &mut C) {}
 
-    /// Executes text, for statements that can't be prepared.
+    /// Executes `sql` as plain text. Use this for statements that can't be prepared.
     async fn batch(conn: &mut C, sql: &str) -> QueryResult<()>;
 
-    /// Kills the session of this connection. An error means nothing, because the session may die before its response.
-    /// Returns `false` if the server is silent.
+    /// Sends a `KILL` for this connection's own session. Returns `false` if the attempt timed out.
+    ///
+    /// Errors are ignored, because a successful `KILL` may end the session before it responds.
     async fn kill_own(conn: &mut C) -> bool;
 
-    /// Rolls back the innermost of the open transactions and savepoints, once.
+    /// Makes one attempt to roll back the innermost open transaction or savepoint.
     async fn roll_back_innermost(conn: &mut C) -> QueryResult<()>;
 
     async fn pause(time: Duration);
@@ -99,7 +126,8 @@ pub(crate) trait Driver<C> {
     ///
     /// # Errors
     ///
-    /// `BrokenTransactionManager` if Diesel no longer knows.
+    /// Returns `BrokenTransactionManager` if the connection is marked as broken, so that Diesel no longer knows the
+    /// depth.
     fn depth(conn: &mut C) -> QueryResult<u32>;
 
     /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
@@ -108,6 +136,7 @@ pub(crate) trait Driver<C> {
     /// Makes Diesel believe that no transaction is open.
     fn set_no_transaction(conn: &mut C);
 
-    /// Makes a pool close this connection at check-in. No I/O, and no statement can undo it.
+    /// Marks the connection as broken, so that a pool closes it at check-in. This does no I/O, and no later statement
+    /// can undo it.
     fn mark_broken(conn: &mut C);
 }

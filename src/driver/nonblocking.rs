@@ -1,4 +1,4 @@
-//! The connections of `diesel-async`.
+//! The driver for the connections of `diesel-async`.
 
 use std::{
     future::poll_fn,
@@ -30,11 +30,12 @@ use crate::statement::{
     session::{KillOwn, Ping, kill_own},
 };
 
-/// How long a server may take for the `KILL` of the own session. After this time, the server has received it, or never
+/// How long to wait after telling a session to kill itself. By then, the server has either received the `KILL` or never
 /// will.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
-/// The futures of an async driver wait. A dropped future leaves its connection [out of sync](OutOfSync).
+/// The async driver. Dropping one of its futures before the response has arrived leaves the connection [out of
+/// sync](OutOfSync).
 pub(crate) struct Nonblocking;
 
 impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
@@ -70,8 +71,10 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         executed.map(drop).inspect_err(|error| mark_if_out_of_sync(handle.conn(), error))
     }
 
-    /// Not every query can repeat a number, and a query without rows does not. But nothing can be dropped between two
-    /// statements of one future. So if a ping right before the query is in sync, the query is, too.
+    /// Sends a ping first, to check that the connection is in sync.
+    ///
+    /// An arbitrary query can't be relied on to echo a nonce, and it may return no rows at all. The ping is sufficient,
+    /// because no other future can use the connection between the ping and the query.
     async fn rows<Q, R>(handle: &mut H, query: Q) -> QueryResult<Vec<R>>
     where
         Q: Query + Sql,
@@ -82,7 +85,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         Self::query::<Ping>(handle, &Ping).await?;
         let mut rows = pin!(C::Backend::load_async(handle.conn(), query).await?);
         let mut read = Vec::new();
-        // Read to the end: unread rows would be in the way of the next statement.
+        // Read all rows, because unread rows would block the next statement.
         while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
             read.push(C::Backend::read(&row?));
         }
@@ -97,11 +100,11 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         handle.conn().batch_execute(sql).await
     }
 
-    /// As text first: on a connection that is out of sync, preparing a statement may wait for ever.
+    /// Sends the `KILL` as text first, because preparing a statement may hang forever if the connection is out of sync.
     async fn kill_own(handle: &mut H) -> bool {
         match timeout(KILL_LIMIT, handle.conn().batch_execute(&kill_own())).await {
             Err(_) => {
-                // It may never have been sent: rows that are still to be read come first.
+                // The `KILL` may never have been sent, because mysql_async first reads any outstanding rows.
                 handle.hang_up();
                 return false;
             }
@@ -144,8 +147,8 @@ fn mark_if_out_of_sync<C: AnyConnection>(conn: &mut C, error: &Error) {
     }
 }
 
-/// Returns a number that no query of this process has had. It is too large for an `i32`, so a pool can't take it for
-/// the result of its `SELECT 1`.
+/// Returns a number that is unique among the queries of this process. The number is too large for an `i32`, so a pool
+/// can't mistake a stale response for the result of its `SELECT 1`.
 fn next_nonce() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1 << 48);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -157,7 +160,7 @@ async fn first_row<C: AnyConnection, S: Statement>(
 ) -> QueryResult<(u64, S::Row)> {
     let mut rows = pin!(C::Backend::load_async(conn, query).await?);
     let mut response = Err(Error::NotFound);
-    // Read to the end: unread rows would be in the way of the next statement.
+    // Read all rows, because unread rows would block the next statement.
     while let Some(row) = poll_fn(|cx| rows.as_mut().poll_next(cx)).await {
         response = read::<S, _>(&row?);
     }
@@ -168,8 +171,11 @@ fn read<'a, S: Statement, DB: NamedLockBackend>(row: &impl Row<'a, DB>) -> Query
     Ok((DB::read::<Unsigned<BigInt>, _>(&row.partial_row(0..1))?, DB::read(&row.partial_row(1..row.field_count()))?))
 }
 
-/// Awaits the response to a statement that waits on the server for at most `wait`. Of two consecutive timeouts, a
-/// process that was suspended still gets the second, to read a response that has arrived.
+/// Awaits the response to a statement for at most `wait + limit`, where `wait` is how long the statement may wait for a
+/// lock.
+///
+/// The time is split into two consecutive timeouts. If the process is suspended until after the first timeout, it still
+/// has the second one in which to read a response that arrived meanwhile.
 async fn await_response<T>(
     wait: Duration,
     limit: Duration,

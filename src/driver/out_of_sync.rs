@@ -1,9 +1,9 @@
-//! A connection whose responses no longer match its queries.
+//! The error for a connection whose responses no longer match its queries.
 
 use diesel::result::Error;
 use thiserror::Error as ThisError;
 
-/// No response on this connection can be trusted, so nothing is repeated.
+/// The reason why no further response on a connection can be trusted. A statement is never retried after this error.
 #[derive(Debug, Clone, Copy, ThisError)]
 #[cfg_attr(not(feature = "async"), expect(dead_code))]
 pub(crate) enum OutOfSync {

@@ -1,4 +1,5 @@
-//! A blocking transaction that begins and commits by cached statements, in one round trip each.
+//! A blocking transaction that uses cached prepared statements, so that beginning and committing take one round trip
+//! each.
 
 use std::num::NonZeroU32;
 
@@ -13,7 +14,7 @@ use crate::statement::backend::NamedLockBackend;
 
 const OUTERMOST: NonZeroU32 = NonZeroU32::MIN;
 
-/// Behaves like Diesel's `transaction` on a connection without an open one.
+/// Runs `work` in a transaction, like Diesel's `Connection::transaction`. No transaction may be open yet.
 pub(crate) fn run<C: AnyConnection, T>(conn: &mut C, work: impl FnOnce(&mut C) -> QueryResult<T>) -> QueryResult<T> {
     conn.instrumentation().on_connection_event(InstrumentationEvent::begin_transaction(OUTERMOST));
     cache::clear_on_error(conn, |conn| conn.execute_returning_count(&Begin))?;
@@ -39,7 +40,8 @@ fn commit<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     })
 }
 
-/// MySQL refuses to prepare `BEGIN` (error 1295), which also commits what is open and begins a transaction.
+/// Begins a transaction. MySQL refuses to prepare `BEGIN` (error 1295), so this sends `COMMIT AND CHAIN`. Both
+/// statements commit any open transaction and then begin a new one.
 #[derive(QueryId)]
 struct Begin;
 

@@ -25,12 +25,13 @@ pub(crate) const UNKNOWN_VARIABLE: i32 = 1193;
 pub(crate) const DEADLOCK: i32 = 1213;
 pub(crate) const QUERY_INTERRUPTED: i32 = 1317;
 const CONFLICT_IN_GROUP: i32 = 3101;
-/// A write was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
+/// The error numbers for a write that was refused because of `read_only`, `super_read_only` or `innodb_read_only`.
 pub(crate) const READ_ONLY: [i32; 4] = [1036, 1290, 1836, 1874];
 
-/// Evaluates `$attempt` until it succeeds or `$policy` gives up. The policy is a [`RetryOn`] or [`AnyError`].
+/// Evaluates `$attempt` until it succeeds or `$policy` allows no further retry. The policy is a [`RetryOn`] or
+/// [`AnyError`].
 ///
-/// This is a macro because a closure would make the futures of async callers not `Send`.
+/// This is a macro because the futures of async callers would not be `Send` if it took a closure.
 macro_rules! retry {
     ($driver:ident, $conn:expr, $policy:expr, $attempt:expr) => {{
         let mut attempts = $crate::driver::retry::Attempts::new();
@@ -51,18 +52,19 @@ pub(crate) use retry;
 /// The errors after which a statement is retried. Each variant includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub(crate) enum RetryOn {
-    /// `KILL QUERY` interrupted the statement, and the transaction around it continues.
+    /// `KILL QUERY` interrupted the statement. Any surrounding transaction is still open.
     QueryKilled,
-    /// The error number could not be read: that query was interrupted too, or the connection is gone.
+    /// The error number could not be read, because the query for it was also interrupted or the connection is gone.
     UnreadableError,
-    /// The session keeps no record of errors. Not for a statement that needs its transaction, which a deadlock may have
-    /// ended.
+    /// The cause is unknown, because the session keeps no record of errors. Don't use this for a statement that depends
+    /// on its transaction, since the error may have been a deadlock that ended the transaction.
     UnknownError,
-    /// The server rolled back the transaction. Only for a statement that is alone in its transaction.
+    /// The server rolled back the transaction. Use this only for a statement that is alone in its transaction.
     Rollback,
 }
 
 impl RetryOn {
+    /// Handles a failed attempt. Returns the pause before the next attempt, or the error if there is to be no retry.
     pub(crate) async fn next_pause<D: Driver<C>, C>(
         self,
         conn: &mut C,
@@ -89,8 +91,8 @@ impl RetryOn {
     }
 }
 
-/// The server may be a demoted primary, so a pool should connect again. A plain connection stays usable, since nothing
-/// would replace it.
+/// Discards a pooled connection after a read-only error. The server may be a demoted primary, so the pool should
+/// reconnect. A connection without a pool stays usable, because nothing would replace it.
 async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     match Pooling::of::<C>() {
         Pooling::Plain => {}
@@ -102,7 +104,8 @@ async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// The policy for idempotent statements that never wait: a retry is cheaper than reading the error number.
+/// A policy that retries without looking at the error number. It suits idempotent statements that never wait, for which
+/// a retry is cheaper than reading the number.
 struct AnyError;
 
 impl AnyError {
@@ -137,10 +140,11 @@ pub(crate) async fn batch_with_retry<D: Driver<C>, C>(conn: &mut C, sql: &str) -
 
 type Pauses = Map<Range<u32>, fn(u32) -> Duration>;
 
-/// Returns the pauses between the attempts at one statement: 20 attempts within about 20 ms.
+/// Returns the pauses between the attempts to send one statement. They allow for 20 attempts within about 20 ms.
 ///
-/// `KILL QUERY` may interrupt several statements in a row, and attempts without a pause are over within 3 ms. A closed
-/// connection also costs these 20 ms, because Diesel does not tell the two apart.
+/// The pauses are needed because `KILL QUERY` may interrupt several statements in a row, and without pauses all
+/// attempts would be used up within 3 ms. A closed connection also takes the full 20 ms, because Diesel does not
+/// distinguish it from an interruption.
 pub(crate) fn pauses() -> Pauses {
     const ATTEMPTS: u32 = 20;
     const WITHOUT_PAUSE: u32 = 3;
@@ -149,6 +153,7 @@ pub(crate) fn pauses() -> Pauses {
     (1..ATTEMPTS).map(|failed| STEP * failed.saturating_sub(WITHOUT_PAUSE))
 }
 
+/// The state of the retries of one statement.
 pub(crate) struct Attempts {
     first: Option<Error>,
     pauses: Pauses,
@@ -159,7 +164,8 @@ impl Attempts {
         Self { first: None, pauses: pauses() }
     }
 
-    /// After the last attempt, returns the first error, since later ones may be its consequences.
+    /// Returns the pause before the next attempt. When no attempts are left, returns the first error, because later
+    /// errors may be consequences of the first.
     fn next_pause(&mut self, error: Error) -> QueryResult<Duration> {
         if OutOfSync::is(&error) {
             return Err(error);
@@ -171,7 +177,7 @@ impl Attempts {
     }
 }
 
-/// An error with the server's number for it, if that could be read.
+/// The error of a failed statement, together with the server's error number if that could be read.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) number: Option<i32>,
@@ -179,7 +185,7 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    /// Whether the statement may succeed later, or on another connection.
+    /// Returns whether the statement may succeed later, or on another connection.
     #[cfg(feature = "job")]
     pub(crate) fn is_transient(&self) -> bool {
         const LOCK_WAIT_TIMEOUT: i32 = 1205;
@@ -187,20 +193,21 @@ impl Failed {
             || self.number.is_some_and(|number| number == LOCK_WAIT_TIMEOUT || READ_ONLY.contains(&number))
     }
 
-    /// Denied access counts, because a server does not tell whether a table exists to an account without any privilege
-    /// on it.
+    /// Returns whether the statement failed because its table is missing. "Access denied" also counts, because the
+    /// server does not reveal whether a table exists to an account that has no privilege on it.
     pub(crate) fn is_no_table(&self) -> bool {
         matches!(self.number, Some(NO_DATABASE | TABLE_ACCESS_DENIED | NO_SUCH_TABLE))
     }
 }
 
-/// Reads the number of `error` from the server. Call it right after the failure.
+/// Reads the error number of `error` from the server. Call this right after the failure, before any other statement.
 pub(crate) async fn error_number<D: Driver<C>, C>(conn: &mut C, error: &Error) -> Option<i32> {
-    // The next responses belong to earlier statements, which may wait for a lock.
+    // On a connection that is out of sync, the next responses belong to earlier statements, which may still be waiting
+    // for a lock.
     if OutOfSync::is(error) {
         return None;
     }
-    // Diesel reports a deadlock by itself, even in a session with `max_error_count = 0`.
+    // Diesel recognises a deadlock without our query, so this works even in a session with `max_error_count = 0`.
     if matches!(error, Error::DatabaseError(DatabaseErrorKind::SerializationFailure, _)) {
         return Some(DEADLOCK);
     }
@@ -215,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    /// Without a pause, all attempts lie within the time of a few interrupts.
+    /// Without pauses, a short burst of `KILL QUERY` could interrupt every attempt.
     #[test]
     fn pauses_start_at_zero_and_grow_to_about_twenty_milliseconds_in_total() {
         let pauses: Vec<_> = pauses().collect();

@@ -1,4 +1,5 @@
-//! Diesel's inner state of a connection: the one place that touches it.
+//! Reads and changes Diesel's internal transaction state of a blocking connection. No other module accesses that state
+//! directly.
 
 #[cfg(feature = "async")]
 pub(crate) mod nonblocking;
@@ -14,7 +15,7 @@ use super::connection::AnyConnection;
 ///
 /// # Errors
 ///
-/// Returns `BrokenTransactionManager` if Diesel no longer knows.
+/// Returns `BrokenTransactionManager` if the connection is marked as broken, so that Diesel no longer knows the depth.
 pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     let depth = depth_with_test(conn)?;
     Ok(depth - u32::from(is_in_test_transaction(conn)))
@@ -22,7 +23,7 @@ pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
 pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
-    // Diesel calls a connection with an open transaction "not broken" only in this case.
+    // Diesel reports a connection with an open transaction as broken, unless that transaction is a test transaction.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
@@ -41,12 +42,13 @@ pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *C::TransactionManager::transaction_manager_status_mut(conn) = TransactionManagerStatus::default();
 }
 
-/// Makes a pool close this connection at check-in. No I/O, and no statement can undo it.
+/// Marks the connection as broken, so that a pool closes it at check-in. This does no I/O, and no later statement can
+/// undo it.
 pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     C::TransactionManager::transaction_manager_status_mut(conn).set_in_error();
 }
 
-/// Removes the application's hooks from the connection, because one of them panics.
+/// Removes the application's instrumentation hook from the connection. Call this after the hook has panicked.
 pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }

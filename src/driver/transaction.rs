@@ -1,7 +1,8 @@
-//! Ends a transaction that Diesel does not know: begun by raw SQL, or by any statement if autocommit is off.
+//! Ends a transaction that Diesel does not know about. Raw SQL can begin such a transaction, and so can any statement
+//! if autocommit is off.
 //!
-//! Has no effect if there is none. `completion_type` is overridden: it could begin another transaction, or end the
-//! session.
+//! These functions have no effect if no transaction is open. Their statements override `completion_type`, which could
+//! otherwise begin another transaction or end the session.
 
 use diesel::{
     query_builder::{AstPass, QueryFragment, QueryId},
@@ -14,7 +15,8 @@ use super::{
 };
 use crate::statement::backend::NamedLockBackend;
 
-/// One round trip when warm. A batch takes three: it enables and disables multi-statement mode.
+/// A prepared `COMMIT`, which takes one round trip once it is cached. `batch_execute` would take three, because it
+/// enables and disables multi-statement mode.
 pub(super) struct Commit;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for Commit {
@@ -29,13 +31,13 @@ impl QueryId for Commit {
     const HAS_STATIC_QUERY_ID: bool = true;
 }
 
-/// Commits, but not Diesel's test transaction.
+/// Commits the open transaction, unless it is Diesel's test transaction.
 pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// Commits before the first query of a job or a token, when there is seldom anything to commit. Its time limit finds a
-/// dead async connection.
+/// Commits before the first query of a job or for a fencing token, when there is seldom anything to commit. Unlike
+/// [`commit`], this has a time limit on an async connection, so it detects a connection that is dead.
 pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     if D::is_in_test_transaction(conn) {
         return Ok(());
@@ -43,12 +45,13 @@ pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Fa
     retry!(D, conn, RetryOn::UnknownError, D::execute(conn, Commit).await)
 }
 
-/// Commits, again if `KILL QUERY` may have interrupted it.
+/// Commits like [`commit`], and retries if `KILL QUERY` may have interrupted the statement.
 pub(crate) async fn commit_with_retry<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     retry!(D, conn, RetryOn::UnknownError, commit::<D, C>(conn).await)
 }
 
-/// Rolls back, but not Diesel's test transaction. Not preparable on MySQL, hence as a batch.
+/// Rolls back the open transaction, unless it is Diesel's test transaction. The statement is sent as text, because
+/// MySQL can't prepare it.
 pub(crate) async fn roll_back<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::batch(conn, "ROLLBACK AND NO CHAIN NO RELEASE").await }
 }

@@ -1,4 +1,4 @@
-//! Acquiring the locks of a section: several at once as long as they are free, otherwise one by one.
+//! Acquires the locks of a section. Free locks are acquired in batches, and busy locks are waited for one at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,35 +28,39 @@ use crate::{
     time::{Deadline, Timeout},
 };
 
-/// Up to this many free locks are acquired however short the timeout is. Thousands take seconds.
+/// The number of free locks that are acquired even if the deadline has passed. Beyond this number the deadline applies,
+/// because acquiring thousands of locks takes seconds.
 const MAX_NAMES_AFTER_DEADLINE: usize = 100;
 
-/// How the locks of a [`LockTracker`] are to be acquired.
+/// The options for acquiring the locks of a [`LockTracker`].
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) deadline: Deadline,
-    /// How long the server waits for the first lock: a whole number of seconds stays one, which MySQL waits for best.
+    /// How long the server waits for the first lock. Unlike the time that remains until `deadline`, this can be a
+    /// whole number of seconds, which is the kind of timeout that MySQL supports best.
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) idle_limit: Option<IdleLimit>,
-    /// Acquire some or all of these, instead of the names.
+    /// For permits and shared locks, the slots to acquire some or all of. They replace the tracker's names.
     pub(crate) slots: Option<Arc<Slots>>,
 }
 
 impl Request {
-    /// Whether those who want the same acquire it one after the other. A permit may be free although somebody else is
-    /// just acquiring one.
+    /// Returns whether this request must take its turn in a pool's in-process queue.
+    ///
+    /// A request for a permit that does not wait skips the queue, because a permit may be free even while another
+    /// caller is acquiring one.
     pub(crate) fn is_in_line(&self) -> bool {
         self.deadline.waits() || self.is_exclusive()
     }
 
-    /// Whether nobody else may hold the lock at the same time.
+    /// Returns whether the request excludes all other holders of the lock.
     pub(crate) fn is_exclusive(&self) -> bool {
         self.slots.as_ref().is_none_or(|slots| slots.wanted == Wanted::All)
     }
 }
 
-/// Refuses a connection on which a section can't begin, without I/O.
+/// Returns an error if a section can't begin because the connection is in a transaction or is broken. Does no I/O.
 pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<(), NamedLockError> {
     match D::depth(conn) {
         Ok(0) => Ok(()),
@@ -70,8 +74,8 @@ impl LockTracker {
     ///
     /// # Errors
     ///
-    /// Returns an error if a lock was not acquired. Then nothing is held, and the connection is healthy unless the
-    /// error is [`Broken`](NamedLockError::Broken).
+    /// Returns an error if any lock was not acquired. In that case no lock is held, and the connection is still usable
+    /// unless the error is [`Broken`](NamedLockError::Broken).
     pub(crate) async fn acquire<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -84,14 +88,15 @@ impl LockTracker {
         D::prepare_for_section(conn);
         let Err(error) = self.acquire_all::<D, C>(conn, request).await else { return Ok(()) };
         if !self.killed && matches!(&error, NamedLockError::Broken { source, .. } if OutOfSync::is(source)) {
-            // Each further query would only wait for its time limit.
+            // The connection is out of sync, so every further query would only run into its time limit.
             self.kill::<D, C>(conn).await;
             self.in_doubt = false;
         }
-        // Nothing was written under these locks, so it only matters whether the connection survived.
+        // Release the locks that were acquired so far. The closure has not run, so it does not matter whether they were
+        // lost, only whether the connection is still usable.
         let was_in_doubt = self.in_doubt;
         let released = self.release::<D, C>(conn).await;
-        // Behind a proxy, another session may hold what was acquired.
+        // Behind a proxy, the locks may have been granted to another session, which may still hold them.
         let may_still_be_held = match released {
             Err(NamedLockError::ConnectionSwapped { source, .. }) => was_in_doubt || source.is_some(),
             _ => false,
@@ -125,14 +130,15 @@ impl LockTracker {
         let is_reentrant = request.reentrant && request.slots.is_none();
         let mut may_upgrade = request.slots.as_deref();
         let count = self.names.as_slice().len();
-        // Whether the next lock was just seen not to be free.
+        // Whether the last batch stopped at a lock that was not free. That lock is then requested on its own.
         let mut next_is_busy = false;
         while self.held < count {
             if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_expired() {
                 return Err(timed_out(self.name(self.held).clone(), request.deadline));
             }
             let batch_size = (count - self.held).min(MAX_BATCH);
-            // One by one, so that it is known for each lock whether an outer section holds it.
+            // A re-entrant section uses no batches, because it must know for each lock whether an outer section holds
+            // it.
             if batch_size > 1 && !next_is_busy && !is_reentrant {
                 let acquired = self.acquire_free_locks::<D, C>(conn, batch_size, request.deadline).await?;
                 self.held += acquired;
@@ -176,7 +182,7 @@ impl LockTracker {
             return Ok(());
         };
         let name = self.names.first().clone();
-        // A healthy session is kept, because it may hold the lock of an outer section.
+        // Don't discard a session that still responds, because it may hold the lock of an outer section.
         if !OutOfSync::is(&source) && ping::<D, C>(conn).await.is_ok() {
             return Err(NamedLockError::Interrupted { name, waited: deadline.elapsed(), source: Some(source) });
         }
@@ -184,7 +190,10 @@ impl LockTracker {
         Err(NamedLockError::Broken { name, source })
     }
 
-    /// Queried before the acquire, so that one that is interrupted leaves no doubt whose lock it is.
+    /// Returns whether this session already holds the lock at `index`.
+    ///
+    /// Call this before requesting the lock. If the request is then interrupted and the session holds the lock, we know
+    /// that the lock does not belong to an outer section.
     pub(super) async fn is_already_held<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -196,13 +205,14 @@ impl LockTracker {
                 self.check_session::<D, C>(conn, index, ownership.own_session).map(|()| ownership.is_own_session())
             }
             Err(source) => {
-                // No lock is in doubt, but the connection is.
+                // No lock was requested yet, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
                 Err(NamedLockError::Broken { name: self.name(index).clone(), source })
             }
         }
     }
 
+    /// Requests the next lock, and waits for it on the server.
     pub(super) async fn get_lock<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -214,7 +224,8 @@ impl LockTracker {
         self.check_response::<D, C>(conn, response, deadline).await
     }
 
-    /// Whether the next lock, and those that were requested with it, are held now.
+    /// Returns `Ok` if `response` grants the next lock, and any locks that were requested with it, to the expected
+    /// session. Converts every other response to an error.
     pub(super) async fn check_response<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -226,7 +237,8 @@ impl LockTracker {
             Response::Granted(session) => {
                 let checked = self.check_session::<D, C>(conn, self.held, session);
                 if checked.is_err() {
-                    // If that fails, the other session may end with this connection, which is marked.
+                    // A proxy has acquired the lock in another session, so kill that session. If the kill fails, the
+                    // session may still end when this connection, which is now marked as broken, is closed.
                     let _ = kill_holder::<D, C>(conn, session, &name).await;
                 }
                 checked
@@ -244,7 +256,8 @@ impl LockTracker {
         }
     }
 
-    /// All locks must be held by one session. A proxy may send each statement to another one.
+    /// Records the session that holds the lock at `index`, and fails if the earlier locks are held by a different
+    /// session. That can happen because a proxy may send each statement to another session.
     fn check_session<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -264,7 +277,9 @@ impl LockTracker {
         Ok(())
     }
 
-    /// Releases the lock once. If the session held it before, it still does.
+    /// Undoes a grant to a session that has set `pseudo_thread_id`, and returns the error to report.
+    ///
+    /// The lock is released only once, so a session that held it before the grant still holds it afterwards.
     pub(super) async fn refuse_pseudo_id<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -295,16 +310,17 @@ impl LockTracker {
         who_holds::<D, C>(conn, name).await.is_ok_and(|ownership| ownership.holder == Some(self.session))
     }
 
-    /// After an acquire with no clear response, the lock may be held.
+    /// Finds out whether the session holds the lock that is in doubt after an acquire with no clear response.
     ///
-    /// Release it if it was seen to be free before. Otherwise don't: it may belong to an outer section, which would
-    /// then continue without its lock. Killing the session is safe for both.
+    /// If the session holds the lock and is known not to have held it before, the lock is recorded for release.
+    /// Otherwise a held lock may belong to an outer section, which would continue without its lock if we released it.
+    /// In that case the session is killed, which is safe for both sections.
     pub(super) async fn resolve_doubt<D: Driver<C>, C>(&mut self, conn: &mut C) {
         match self.slots.clone() {
             Some(slots) => self.resolve_slots::<D, C>(conn, &slots).await,
             None => self.resolve_next_lock::<D, C>(conn).await,
         }
-        // Only now, because a hook of the application may have panicked.
+        // Clear the flag last, so that the lock stays in doubt if an instrumentation hook panics above.
         self.in_doubt = false;
     }
 
@@ -318,7 +334,7 @@ impl LockTracker {
     }
 }
 
-/// Returns `Broken` if the connection did not survive the error.
+/// Converts an error of the acquire to `Broken`, for use when the connection did not survive the error.
 fn into_broken(error: NamedLockError) -> NamedLockError {
     match error {
         NamedLockError::Deadlock { name, source } | NamedLockError::Interrupted { name, source, .. } => {

@@ -9,22 +9,23 @@ use crate::{
     statement::session::{Leftovers, ReleaseAllLocks},
 };
 
-/// What was found and removed.
+/// The leftovers that [`clean_session`] found and removed.
 pub(crate) struct Cleaned {
     pub(crate) session: ConnectionId,
-    /// A lock that was acquired twice counts twice.
+    /// The number of locks that were released. A lock that was acquired twice counts twice.
     pub(crate) locks: u64,
+    /// Whether a transaction was rolled back.
     pub(crate) transaction: bool,
 }
 
-/// Releases every named lock of the session and rolls back what is open, unless it is to be kept open.
+/// Releases every named lock of the session, and rolls back any open transaction unless `keeps_open` is set.
 ///
-/// One round trip on MariaDB, two on MySQL, if there is nothing to do. The locks are released first, because no other
-/// session has seen what is rolled back.
+/// If there is nothing to clean up, this takes one round trip on MariaDB and two on MySQL. The locks can be released
+/// before the rollback, because no other session has seen the changes that are rolled back.
 ///
 /// # Errors
 ///
-/// Returns an error if the clean-up was not confirmed. Then it is unknown what was left.
+/// Returns an error if the server did not confirm the clean-up. The session may then still have locks or a transaction.
 pub(crate) async fn clean_session<D: Driver<C>, C>(conn: &mut C, keeps_open: bool) -> QueryResult<Cleaned> {
     let Leftovers { session, locks, in_transaction } = query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
     let transaction = !keeps_open && is_in_transaction::<D, C>(conn, in_transaction).await?;

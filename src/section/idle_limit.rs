@@ -1,4 +1,4 @@
-//! Shortening the timeouts of a session, and restoring them.
+//! Shortens the timeouts of a session to apply an idle limit, and restores them afterwards.
 
 use diesel::result::QueryResult;
 use log::warn;
@@ -13,7 +13,7 @@ use crate::{
     statement::session::{ReadTimeouts, SetTimeouts, Timeouts},
 };
 
-/// Shortens the session's timeouts, and keeps the previous ones in `before`.
+/// Stores the session's current timeouts in `before`, and then shortens them to `limit`.
 pub(crate) async fn limit_idle_time<D: Driver<C>, C>(
     conn: &mut C,
     limit: IdleLimit,
@@ -24,7 +24,7 @@ pub(crate) async fn limit_idle_time<D: Driver<C>, C>(
     shorten_timeouts::<D, C>(conn, timeouts, limit).await
 }
 
-/// Shortens the session's timeouts, whose current values are known.
+/// Shortens the session's timeouts to `limit`. The caller passes their current values in `before`.
 pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
     conn: &mut C,
     before: Timeouts,
@@ -33,8 +33,8 @@ pub(crate) async fn shorten_timeouts<D: Driver<C>, C>(
     execute_with_retry::<D, C, _>(conn, SetTimeouts(before.at_most(limit.seconds()))).await
 }
 
-/// Restores the timeouts. Kills the session if that fails, because timeouts so short would surprise the next user of
-/// the connection.
+/// Restores the session's timeouts. If that fails, kills the session, because the next user of the connection would not
+/// expect such short timeouts.
 pub(crate) async fn restore_timeouts<D: Driver<C>, C>(conn: &mut C, before: Timeouts) {
     if execute_with_retry::<D, C, _>(conn, SetTimeouts(before)).await.is_err() {
         kill_own::<D, C>(conn).await;

@@ -1,4 +1,4 @@
-//! Killing the session that holds a lock.
+//! Kills the session that holds a lock, which is either this connection's own session or another one.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::{
     statement::session::{ALLOW_KILL_WITHOUT_MAJORITY, ExpireOwn, Kill},
 };
 
-/// Kills the session of this connection, from within, and marks the connection broken. Soon after, the server rolls
-/// back and frees the locks. A pool that ignores the mark finds the connection dead at its next checkout.
+/// Makes this connection's session kill itself, and marks the connection as broken. Soon afterwards, the server rolls
+/// back and frees the session's locks. A pool that keeps broken connections finds this one dead at its next checkout.
 ///
-/// This is best effort: if the connection is gone, its session is gone, too, or soon will be.
+/// Failures are not reported, because if the connection is gone, its session has ended or soon will.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
-    // `KILL QUERY` may interrupt this statement, too. And it returns an error even if it succeeds. Once the connection
-    // is gone, nothing more is sent.
+    // `KILL QUERY` may interrupt our `KILL`. We can't detect that, because the statement also returns an error when it
+    // succeeds, so we repeat it. Once the connection is gone, the remaining attempts send nothing.
     let mut pauses = pauses();
     while D::kill_own(conn).await {
         let Some(pause) = pauses.next() else {
@@ -34,20 +34,24 @@ pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Kills another session if it holds the lock, and waits until it no longer holds it. Returns `false` if it was not
-/// killed: it released the lock first, or did not seem to hold it. This connection may even talk to another server,
-/// whose session with this id is innocent.
+/// Kills `session` if it holds the lock, and waits until it no longer holds the lock.
+///
+/// Returns `false` if the session was not killed, because it released the lock first or did not appear to hold it. The
+/// holder is checked first because this connection may lead to another server, where an unrelated session has the same
+/// id.
 ///
 /// # Errors
 ///
-/// Returns an error if the session still holds the lock after one second, because this account may not kill it, or
-/// after ten seconds, because it is slow to die.
+/// Returns an error if the session keeps holding the lock. This function stops waiting after one second if the `KILL`
+/// is refused, because this account may not kill the session. It stops after ten seconds if the session is only slow to
+/// end.
 pub(crate) async fn kill_holder<D: Driver<C>, C>(
     conn: &mut C,
     session: ConnectionId,
     name: &LockName,
 ) -> QueryResult<bool> {
-    /// The longest pauses, in milliseconds: one second in total, and ten. Most sessions are gone after the first pause.
+    /// The pauses grow in steps of 1 ms up to these values, which gives totals of one second and ten seconds. Most
+    /// sessions are gone after the first pause.
     const LAST_PAUSE_IF_REFUSED: u64 = 44;
     const LAST_PAUSE: u64 = 140;
 
@@ -58,7 +62,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
         }
         D::pause(Duration::from_millis(pause)).await;
         if who_holds::<D, C>(conn, name).await?.holder != Some(session) {
-            // After a `KILL` that failed, it has ended, or released the lock, by itself.
+            // Unless our `KILL` succeeded, the session has ended or released the lock by itself.
             return Ok(pause > 0 && killed.is_ok());
         }
         killed = match D::execute(conn, Kill(session)).await {
@@ -66,7 +70,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
                 D::mark_broken(conn);
                 return Err(error);
             }
-            // It was killed before, and may be gone by now.
+            // An earlier `KILL` succeeded, so this one may have failed because the session is already gone.
             Err(_) if pause > 0 && killed.is_ok() => Ok(()),
             Err(_) => kill_without_majority::<D, C>(conn, session).await,
             Ok(()) => Ok(()),
@@ -76,7 +80,7 @@ pub(crate) async fn kill_holder<D: Driver<C>, C>(
     killed.and(Err(Error::DatabaseError(DatabaseErrorKind::Unknown, message)))
 }
 
-/// A Galera node without a majority refuses a plain `KILL`.
+/// Retries `KILL` with `wsrep_dirty_reads` enabled, because a Galera node without a majority refuses a plain `KILL`.
 async fn kill_without_majority<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> QueryResult<()> {
     let [allow, forbid] = ALLOW_KILL_WITHOUT_MAJORITY;
     let allowed = D::batch(conn, allow).await.is_ok();

@@ -1,5 +1,7 @@
-//! The log lines of a section. The times and the connection are in the text, too, because most loggers show no
-//! key-values by default.
+//! The log messages of a section.
+//!
+//! The durations and the connection id appear both as key-value pairs and in the text, because most loggers don't show
+//! key-value pairs by default.
 
 use std::{error::Error, time::Duration};
 
@@ -30,7 +32,7 @@ pub(crate) fn ended(tracker: &LockTracker, waited: Duration, held: Duration, err
     }
 }
 
-/// The locks are kept for the next section on this connection.
+/// Logs that a section has ended, and that its locks stay held for the next section on this connection.
 pub(crate) fn kept(tracker: &LockTracker, waited: Duration, held: Duration) {
     let (names, connection) = (tracker.names(), tracker.session().get());
     debug!(
@@ -39,7 +41,7 @@ pub(crate) fn kept(tracker: &LockTracker, waited: Duration, held: Duration) {
     );
 }
 
-/// The next section did not come.
+/// Logs the release of locks that were kept for a next section, after no waiter took them over.
 pub(crate) fn hand_off_unclaimed(tracker: &LockTracker, released: &Result<(), NamedLockError>) {
     let (names, connection) = (tracker.names(), tracker.session().get());
     match released {
@@ -51,12 +53,12 @@ pub(crate) fn hand_off_unclaimed(tracker: &LockTracker, released: &Result<(), Na
     }
 }
 
-/// The session was killed, unless its server is gone.
+/// Logs that a session was discarded after a failed acquire. The session was killed, unless its server is gone.
 pub(crate) fn killed_session(names: &Names, error: &NamedLockError) {
     warn!(target: TARGET, "{names}: discarded the session, because it may have been granted the lock: {error}{}", cause(error));
 }
 
-/// What the error itself does not say.
+/// Formats the source of `error` as a suffix for a log message. The error's own message does not include its source.
 fn cause(error: &NamedLockError) -> String {
     error.source().map_or_else(String::new, |cause| format!(": {cause}"))
 }
@@ -64,7 +66,7 @@ fn cause(error: &NamedLockError) -> String {
 #[cfg(feature = "async")]
 pub(crate) fn dropped(tracker: &LockTracker) {
     let (names, connection) = (tracker.names(), tracker.session().get());
-    // Not known before the first response.
+    // The session's id is 0 until the server's first response has arrived.
     let on = if connection == 0 { String::new() } else { format!(" on connection {connection}") };
     warn!(target: TARGET, connection; "{names}: the future was dropped before the release{on}, so the session is killed");
 }

@@ -1,13 +1,35 @@
-//! The protocol of a section, written once over any driver: acquire, then the caller's closure, then release.
+//! The protocol of a section: acquiring its locks before the closure runs, and releasing them afterwards.
 //!
-//! ```text
-//! LockTracker::acquire    the locks are held, or an error says why not, and nothing is held
-//! LockTracker::is_confirmed   whether the server says that they are still held
-//! LockTracker::release    the server has confirmed the release, or the session was killed; whether they were held to the end
-//! ```
+//! The protocol is written once, as `async fn` over a `Driver`, for both blocking and async connections. It uses no
+//! thread or runtime and takes no closure. Its callers, such as `crate::lock`, run the closure and guard against panics
+//! and cancellation.
 //!
-//! Straight lines without a thread, a runtime, or a closure. A panic or a dropped future may end each of them at any
-//! statement. Then the [`LockTracker`] knows what is left to be released.
+//! The state of a section is a [`LockTracker`](tracker::LockTracker), which has three main methods:
+//!
+//! - `acquire` acquires every lock. If it returns an error, it leaves nothing held.
+//! - `is_confirmed` asks the server whether the session still holds the locks.
+//! - `release` rolls back what the closure left open, releases the locks, and reports whether they were held to the
+//!   end. If the server does not confirm the release, the session is killed, which frees its locks.
+//!
+//! A panic or a dropped future can end each of these methods at any statement. The tracker is updated as the statements
+//! are sent, so it still knows what remains to be released.
+//!
+//! # Terms
+//!
+//! - A lock is *in doubt* if it was requested and no clear response has arrived. An acquire that fails may still have
+//!   succeeded on the server, so the session may hold such a lock.
+//! - An *outer section* is a section that is already running on the same connection. A re-entrant section *borrows* the
+//!   locks that an outer section holds, and neither acquires nor releases them.
+//! - A *pseudo id* is the value of `CONNECTION_ID()` in a session that has set `pseudo_thread_id`. It differs from the
+//!   session's real id, which `IS_USED_LOCK` returns and `KILL` needs.
+//! - A connection is *swapped* if the closure has replaced it with another one. A proxy that sends our statements to
+//!   different sessions has the same effect.
+//!
+//! # Files
+//!
+//! `acquire` and `release` contain the main path. They use `waiting` to wait for one lock, `several` for batches of
+//! locks, `slots` for permits and shared locks, and `reentry` for a re-entrant section inside a transaction. The
+//! helpers in `queries`, `kill`, `idle_limit` and `clean` need no tracker, and other modules use them as well.
 
 pub(crate) mod acquire;
 pub(crate) mod clean;

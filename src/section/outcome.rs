@@ -13,20 +13,24 @@ use crate::error::NamedLockError;
 pub struct Section<T> {
     /// The value that the closure returned, even if the lock was lost.
     pub value: T,
-    /// The time from the call to the grant of the (last) lock.
+    /// The time from the call until the lock was granted. With several locks, this is until the last grant.
     pub waited: Duration,
-    /// The time from the grant to the confirmed release.
+    /// The time from the grant of the lock until the server confirmed its release.
     pub held: Duration,
-    /// `None` if the server confirmed at the end that the session still held the lock, and released it. Otherwise, the
-    /// error says what was lost: the lock ([`Lost`](NamedLockError::Lost),
-    /// [`ConnectionSwapped`](NamedLockError::ConnectionSwapped)) or a transaction
-    /// ([`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen), with the lock held to the end).
+    /// The error that was found at the end of the section, or `None` if the server confirmed that the session still
+    /// held the lock and released it.
+    ///
+    /// [`Lost`](NamedLockError::Lost) and [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) mean that the lock
+    /// was lost. [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) means that the lock was held to the end,
+    /// but that a transaction which the closure left open was rolled back.
     pub error: Option<NamedLockError>,
 }
 
 impl<T, E> Section<Result<T, E>> {
-    /// Returns what [`NamedLock::run`](crate::NamedLock::run) would return: the error of the closure, or else the error
-    /// of the lock, or else the value. If there are both errors, the error of the lock was logged.
+    /// Converts the section to the result that [`NamedLock::run`](crate::NamedLock::run) would return.
+    ///
+    /// The closure's error takes precedence over the lock's error. If there are both errors, the lock's error has
+    /// already been logged. If there is neither, this returns the closure's value.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -42,7 +46,7 @@ impl<T, E> Section<Result<T, E>> {
     ///
     /// # Errors
     ///
-    /// Returns the closure's error, or [`error`](Self::error).
+    /// Returns the closure's error if the closure failed, and otherwise the lock's [`error`](Self::error), if any.
     pub fn into_result(self) -> Result<T, E>
     where
         E: From<NamedLockError>,
@@ -54,7 +58,8 @@ impl<T, E> Section<Result<T, E>> {
     }
 }
 
-/// Returns what the closure returned, or `None` if the lock was not free, for a section that does not wait.
+/// Converts the result of a section that does not wait for its lock. Returns `None` if the lock was not free, and the
+/// closure's result if the section ran.
 pub(crate) fn if_free<T, E>(section: Result<Section<Result<T, E>>, NamedLockError>) -> Result<Option<T>, E>
 where
     E: From<NamedLockError>,

@@ -1,4 +1,4 @@
-//! Queries about a lock and about the session. Each is safe to retry, because `KILL QUERY` may interrupt it.
+//! Queries about a lock and about the session. `KILL QUERY` can interrupt any query, so each of these is safe to retry.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -24,18 +24,20 @@ use crate::{
     },
 };
 
-/// Rolls back without Diesel's transaction manager, until that is confirmed.
+/// Sends `ROLLBACK` directly, without Diesel's transaction manager. Makes up to 20 attempts.
 ///
 /// # Errors
 ///
-/// Returns the first error.
+/// Returns the first error if all attempts fail. If the connection is out of sync, returns that error at once.
 pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     batch_with_retry::<D, C>(conn, ROLLBACK).await
 }
 
-/// Rolls back after a `COMMIT` that failed, after which diesel-async calls the transaction ended. If the server refused
-/// the statement, it is still open. If it can't be rolled back, the session is killed, and the release of the section's
-/// lock finds out.
+/// Rolls back after a failed `COMMIT`.
+///
+/// diesel-async considers the transaction ended after such a failure, but it is still open if the server refused the
+/// `COMMIT`. If the rollback fails as well, the session is killed, and the section reports that when it releases its
+/// lock.
 pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
     if seems_ended && roll_back_plainly::<D, C>(conn).await.is_err() {
@@ -43,8 +45,10 @@ pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
     }
 }
 
-/// Returns whether the session is inside a transaction, also if raw SQL began it. `reported` is the response of the
-/// server's variable, if the server has one.
+/// Returns whether the session is inside a transaction, including one that raw SQL began.
+///
+/// `reported` is the value of `@@in_transaction` from an earlier query. MySQL has no such variable, so for `None` this
+/// function sends a statement that fails inside a transaction.
 pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, reported: Option<bool>) -> QueryResult<bool> {
     if let Some(is_inside) = reported {
         return Ok(is_inside);
@@ -56,12 +60,12 @@ pub(super) async fn is_in_transaction<D: Driver<C>, C>(conn: &mut C, reported: O
     }
 }
 
-/// Returns the holder of the lock.
+/// Returns the holder of the lock, along with this session's id.
 pub(crate) async fn who_holds<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> QueryResult<LockOwnership> {
     query_with_retry::<D, C, _>(conn, &WhoHolds { name }).await
 }
 
-/// Returns the holder of the lock, and the server.
+/// Returns the holder of the lock, along with the identity of the server.
 #[cfg(feature = "blocking")]
 pub(crate) async fn held_on<D: Driver<C>, C>(
     conn: &mut C,
@@ -76,7 +80,8 @@ pub(crate) async fn holds_lock<D: Driver<C>, C>(conn: &mut C, name: &LockName) -
     Ok(ownership.is_own_session() || !ownership.is_free() && Some(who_am_i::<D, C>(conn).await?) == ownership.holder)
 }
 
-/// Returns the session that holds the lock, as far as the server shows it to this account.
+/// Describes the session that holds the lock, with as much detail as this account may see. Returns `None` if the lock
+/// is free.
 pub(crate) async fn describe_holder<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
@@ -85,7 +90,7 @@ pub(crate) async fn describe_holder<D: Driver<C>, C>(
     Ok(Some(describe_session::<D, C>(conn, holder).await))
 }
 
-/// Describes a session as far as the server shows it to this account: at least its id.
+/// Describes a session with as much detail as this account may see. The result always has at least the session's id.
 pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: ConnectionId) -> SessionInfo {
     for list in [ProcessList::InformationSchema, ProcessList::PerformanceSchema] {
         match query_with_retry::<D, C, _>(conn, &DescribeSession::of(session, list)).await {
@@ -97,20 +102,22 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
     Process::default().into_holder(session)
 }
 
-/// Checks that the session still responds. One round trip.
+/// Checks, in one round trip, that the session still responds.
 ///
 /// # Errors
 ///
-/// Returns an error if the session is gone, or was interrupted at each attempt.
+/// Returns an error if the session is gone, or if every attempt was interrupted.
 pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     query_with_retry::<D, C, _>(conn, &Ping).await
 }
 
-/// Returns whether the server accepts writes. If it does not although it `is_required` to, that is an error. Once it
-/// does, it is required to, because a read-only server may then be a demoted primary.
+/// Returns whether the server accepts writes. A read-only server is an error if `is_required` is set.
 ///
-/// `innodb_read_only` changes only with a restart, and on MariaDB its query would fill the slow log. So if the session
-/// `was_checked` before, that query is sent only to confirm a promotion.
+/// This function sets `is_required` once it has seen the server accept writes, because a server that is read-only after
+/// that may be a demoted primary.
+///
+/// `innodb_read_only` changes only with a restart, and querying it each time would fill MariaDB's slow log. So if
+/// `was_checked` says that this session was checked before, the full query is sent only to confirm a promotion.
 pub(crate) async fn is_writable<D: Driver<C>, C>(
     conn: &mut C,
     is_required: &AtomicBool,
@@ -132,12 +139,12 @@ pub(crate) async fn is_writable<D: Driver<C>, C>(
     Ok(!is_read_only)
 }
 
-/// Returns how long the server lets this session be idle.
+/// Returns the session's `wait_timeout`, which is how long the server lets the session be idle.
 pub(crate) async fn longest_idle_time<D: Driver<C>, C>(conn: &mut C) -> QueryResult<Duration> {
     Ok(Duration::from_secs(query_with_retry::<D, C, _>(conn, &ReadTimeouts).await?.wait))
 }
 
-/// Returns the id by which other sessions see this one.
+/// Returns the real id of this session, which `pseudo_thread_id` does not affect.
 pub(crate) async fn who_am_i<D: Driver<C>, C>(conn: &mut C) -> QueryResult<ConnectionId> {
     query_with_retry::<D, C, _>(conn, &WhoAmI::new()).await?.ok_or(Error::NotFound)
 }

@@ -1,5 +1,7 @@
-//! A re-entrant section inside a transaction. It may only use locks that the session already holds, because the
-//! transaction's reads could be older than a new one.
+//! Begins a re-entrant section inside a transaction.
+//!
+//! Such a section may only use locks that the session already holds. If it acquired a new lock, the transaction could
+//! still read data from before that lock was granted.
 
 use super::{acquire::Request, tracker::LockTracker};
 use crate::{
@@ -34,12 +36,13 @@ impl LockTracker {
         Ok(true)
     }
 
+    /// Borrows the exclusive lock or a single slot from an outer section. Returns `false` if that is not possible.
     async fn borrow_from_family<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
         slots: &Slots,
     ) -> Result<bool, NamedLockError> {
-        // A session that keeps the turnstile holds every slot.
+        // An outer section that still holds the turnstile is exclusive, so it also holds every slot.
         Ok(self.borrow_turnstile::<D, C>(conn, slots).await?
             || slots.wanted == Wanted::Some(1) && self.borrow_slot::<D, C>(conn, slots).await?)
     }

@@ -1,4 +1,4 @@
-//! Releasing the locks of a section, and finding out whether they were held to the end.
+//! Releases the locks of a section, and finds out whether they were held to the end.
 
 use diesel::{
     expression::QueryMetadata,
@@ -27,12 +27,13 @@ use crate::{
 };
 
 impl LockTracker {
-    /// Rolls back what the closure left open, then releases every lock, last first. May be called again after it
-    /// panicked.
+    /// Rolls back what the closure left open, then releases every lock in reverse order. If this method panics, it is
+    /// safe to call it again.
     ///
     /// # Errors
     ///
-    /// Returns what was lost: a lock or a transaction. In any case, nothing is held, or the session was killed.
+    /// Returns an error if a lock was lost or a transaction was left open. Even then, either nothing is held afterwards
+    /// or the session was killed.
     pub(crate) async fn release<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         if self.in_doubt {
             self.resolve_doubt::<D, C>(conn).await;
@@ -63,9 +64,11 @@ impl LockTracker {
         }
     }
 
-    /// Rolls back before the release, because afterwards the next holder could read what is not yet undone. If the
-    /// closure put another connection in place of this one, returns its session: the transaction of that one must not
-    /// be rolled back here.
+    /// Rolls back any transaction that the closure left open. This must precede the release, because otherwise the next
+    /// holder of the lock could read changes that are not yet undone.
+    ///
+    /// If the closure has swapped the connection, returns the session of the new connection instead. That session's
+    /// transaction must not be rolled back here.
     async fn roll_back<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<Option<ConnectionId>, NamedLockError> {
         let depth = D::depth(conn).map(|depth| depth.saturating_sub(self.outer_depth));
         let may_be_open = match depth {
@@ -96,7 +99,8 @@ impl LockTracker {
         }
     }
 
-    /// Rolls back what is open beyond `outer_depth`, through Diesel, as long as the depth falls.
+    /// Rolls back the transactions and savepoints beyond `outer_depth`, one level at a time, through Diesel's
+    /// transaction manager.
     async fn roll_back_known<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         loop {
             let depth = D::depth(conn)?;
@@ -106,22 +110,25 @@ impl LockTracker {
             let Err(error) = D::roll_back_innermost(conn).await else { continue };
             let depth_has_fallen = D::depth(conn).is_ok_and(|left| left < depth);
             if self.outer_depth > 0 {
-                // Diesel forgets a savepoint after any error. Unless the transaction has ended, as after DDL, the outer
-                // section would commit what was written since that savepoint.
+                // Diesel forgets a savepoint even if its rollback failed, so the outer section would commit what was
+                // written since that savepoint. The failure is harmless only if the whole transaction has already
+                // ended, as it does after DDL.
                 if !depth_has_fallen || self.is_in_transaction::<D, C>(conn).await? {
                     return Err(error);
                 }
             } else if !depth_has_fallen {
-                // Diesel does not try its `ROLLBACK` again.
+                // Diesel does not retry a failed `ROLLBACK`, so send the statement directly.
                 roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
                 D::set_no_transaction(conn);
             }
         }
     }
 
-    /// Diesel does not know whether a transaction is open: raw SQL may have begun one, a `ROLLBACK` in the closure
-    /// failed, or something else has marked the connection broken. The mark stays. Returns whether a transaction was
-    /// open.
+    /// Asks the server whether a transaction is open and, if so, rolls it back and returns `true`.
+    ///
+    /// This is for cases in which Diesel can't tell: raw SQL may have begun a transaction, a `ROLLBACK` in the closure
+    /// has failed, or something else has marked the connection as broken. A connection that is marked as broken stays
+    /// marked.
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let is_open = self.is_in_transaction::<D, C>(conn).await?;
         if is_open {
@@ -146,7 +153,10 @@ impl LockTracker {
         self.release_held::<D, C>(conn, index, false).await
     }
 
-    /// `was_released`: once already, and the lock was held still.
+    /// Releases the lock at `index`, and kills the session if the server does not confirm the outcome.
+    ///
+    /// Pass `was_released` if an earlier statement has released the lock once, and found that the session still held
+    /// it.
     pub(super) async fn release_held<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -168,8 +178,11 @@ impl LockTracker {
         }
     }
 
-    /// Releases the lock as often as it is held. If `KILL QUERY` interrupts and the lock is still held, then it was
-    /// held all the time. The second value is the error of the first attempt.
+    /// Releases the lock as many times as the session has acquired it. Returns the last response, and the error of the
+    /// first attempt if that attempt failed and a retry succeeded.
+    ///
+    /// An interruption by `KILL QUERY` does not mean that the lock was lost. If the retry finds the lock still held,
+    /// the lock was held the whole time.
     async fn send_release<D: Driver<C>, C>(
         &self,
         conn: &mut C,
@@ -184,14 +197,15 @@ impl LockTracker {
             response = query_with_retry::<D, C, _>(conn, &release).await;
         }
         match response {
-            // The release that was interrupted may have been the last.
+            // An earlier response showed that the lock was held. An interrupted attempt may have freed it since.
             Ok(Response::NotHeld) if was_released => (Ok(Response::Released), interruption),
             Err(error) => (Err(interruption.unwrap_or(error)), None),
             response => (response, interruption),
         }
     }
 
-    /// The session has another id: the closure has set its `pseudo_thread_id`, or swapped the connection.
+    /// Handles a release that found a different `CONNECTION_ID()`. If the closure has only set `pseudo_thread_id`, the
+    /// release is repeated with the new id. If the closure has swapped the connection, that is reported as an error.
     async fn release_after_id_change<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -219,7 +233,7 @@ impl LockTracker {
         }
     }
 
-    /// Checks that the outer section, which continues to hold the lock, has held it until now.
+    /// Checks that the session still holds a lock that was borrowed from an outer section. The lock is not released.
     async fn check_outer_lock<D: Driver<C>, C>(&mut self, conn: &mut C, index: usize) -> Result<(), NamedLockError> {
         let found = match who_holds::<D, C>(conn, self.name(index)).await {
             Ok(found) => found,
@@ -237,21 +251,23 @@ impl LockTracker {
         }
     }
 
-    /// Returns `None` if the connection is still the one that acquired the locks. Otherwise, returns its session.
+    /// Returns the session of the current connection if the closure has swapped the connection. Returns `None` if the
+    /// connection is still the one that acquired the locks.
     async fn swapped_in_session<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<Option<ConnectionId>> {
         let own_session = who_holds::<D, C>(conn, self.names.first()).await?.own_session;
         let is_this = own_session == self.session || who_am_i::<D, C>(conn).await? == self.session;
         Ok((!is_this).then_some(own_session))
     }
 
-    /// Kills the session that the closure has swapped out, if it still holds the lock, and not for an outer section.
+    /// Returns the error for a swapped connection. First kills the original session if it still holds the lock, unless
+    /// the lock was borrowed from an outer section.
     async fn handle_swap<D: Driver<C>, C>(&self, conn: &mut C, index: usize, other: ConnectionId) -> NamedLockError {
         let killed = match self.borrowed.contains(&index) {
             true => Ok(false),
             false => kill_holder::<D, C>(conn, self.session, self.name(index)).await,
         };
         if killed.is_err() {
-            // Behind a proxy, the other session may end with this connection.
+            // The original session could not be killed. Behind a proxy, it may end when this connection does.
             kill_own::<D, C>(conn).await;
         }
         self.swapped(index, other, killed)
@@ -274,8 +290,8 @@ impl LockTracker {
         self.timeouts = None;
     }
 
-    /// The id that `CONNECTION_ID()` gives for this session, perhaps since the closure has set its `pseudo_thread_id`.
-    /// The statement that restores the timeouts looks at it.
+    /// Records the current value of `CONNECTION_ID()`, which changes if the closure sets `pseudo_thread_id`. The
+    /// statement that restores the timeouts has no effect unless it is given the current value.
     fn update_timeouts_session(&mut self, id: ConnectionId) {
         if let Some(timeouts) = &mut self.timeouts {
             timeouts.session = id.get();
@@ -283,7 +299,8 @@ impl LockTracker {
     }
 }
 
-/// The second value is the error of the first attempt, if there was another attempt.
+/// Sends a release statement, and retries it if it fails. Returns the final result and, if there was a retry, the error
+/// of the first attempt.
 pub(super) async fn release_with_retry<D: Driver<C>, C, S: Statement>(
     conn: &mut C,
     release: &S,

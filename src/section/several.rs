@@ -1,4 +1,4 @@
-//! Several locks at once: those that are free are acquired by one statement, and released by one.
+//! Acquires a batch of free locks with one statement, and releases a batch of locks with one statement.
 
 use std::iter;
 
@@ -20,9 +20,11 @@ use crate::{
 };
 
 impl LockTracker {
-    /// Acquires the next `count` locks up to the first that is not free, and returns how many.
+    /// Acquires up to `count` of the next locks without waiting, and returns how many were acquired. Stops at the first
+    /// lock that is not free.
     ///
-    /// After an error, all of them are in doubt or none: if this session does not hold the first one, none was granted.
+    /// After an error, it is enough to check the first lock of the batch. If this session does not hold that lock, none
+    /// of the batch was granted.
     pub(super) async fn acquire_free_locks<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -40,7 +42,8 @@ impl LockTracker {
             Err(failed) => {
                 let first = self.name(self.held);
                 match failed.number {
-                    // The session's `max_execution_time`. A wait overrides it.
+                    // The session's `max_execution_time` ended the statement before any grant. Report the first lock as
+                    // busy, so that the caller waits for it in a way that overrides this limit.
                     Some(MYSQL_TIME_LIMIT)
                         if deadline.waits() && matches!(holds_lock::<D, C>(conn, first).await, Ok(false)) =>
                     {
@@ -52,7 +55,7 @@ impl LockTracker {
         }
     }
 
-    /// Releases the last locks, as many as fit into one statement.
+    /// Releases the most recently acquired locks, as many as fit into one statement.
     pub(super) async fn release_several<D: Driver<C>, C>(&mut self, conn: &mut C) -> Result<(), NamedLockError> {
         let first = self.held.saturating_sub(MAX_BATCH);
         let release = ReleaseLocks { names: &self.names.as_slice()[first..self.held], session: self.session.get() };
@@ -70,7 +73,7 @@ impl LockTracker {
             let result = match response {
                 release::Response::Released => Ok(()),
                 release::Response::NotHeld => Err(self.lost(index, interruption.take())),
-                // Held more than once, or under a pseudo id.
+                // The session acquired the lock more than once, or its id has changed. Release such a lock on its own.
                 release::Response::HeldAgain => self.release_held::<D, C>(conn, index, true).await,
                 release::Response::OtherSession => self.release_held::<D, C>(conn, index, false).await,
             };

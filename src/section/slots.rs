@@ -1,4 +1,12 @@
-//! Slots behind a turnstile. Model-checked by `tests/models/permits`.
+//! Acquires the slots of permits and shared locks. `tests/models/permits` model-checks this protocol.
+//!
+//! Each *slot* is a named lock that stands for one permit. The *turnstile* is one more named lock, which a session must
+//! hold while it tries the slots. A session can wait for only one lock at a time, so the turnstile's holder polls the
+//! slots, while all other sessions wait for the turnstile in the server's queue. A session releases the turnstile as
+//! soon as it has all the slots that it wants.
+//!
+//! An exclusive section keeps the turnstile and acquires every slot. It does so through the ordinary path for several
+//! locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,16 +35,16 @@ use crate::{
     time::Deadline,
 };
 
-/// The pauses between two looks at the slots, by the session that is first in line.
+/// The shortest and the longest pause between two polls of the slots by the session that holds the turnstile.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest of the growing pauses, in milliseconds, for another session that passes the turnstile. They add up to a
-/// second, but most sessions have passed after the first.
+/// The longest pause, in milliseconds, while a request that does not wait retries a busy turnstile. The pauses grow in
+/// steps of 1 ms and add up to one second, but the turnstile is usually free again after the first pause.
 const LONGEST_TURNSTILE_PAUSE: u64 = 44;
 
 impl LockTracker {
-    /// Acquires this many slots, any of them.
+    /// Acquires any `wanted` of the slots.
     pub(super) async fn acquire_slots<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -69,7 +77,7 @@ impl LockTracker {
         Ok(())
     }
 
-    /// Tries once, without waiting.
+    /// Tries to acquire the turnstile and one slot without waiting on the server, and records what was acquired.
     async fn enter<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -88,9 +96,11 @@ impl LockTracker {
             if entered.response != Response::Busy {
                 break entered;
             }
-            // What the session will hold of this family, it acquires here.
+            // `Busy` also shows that the session holds neither the turnstile nor a slot. So any of these locks that it
+            // holds later were acquired by this section.
             (self.was_not_held, self.session) = (true, entered.session);
-            // Without a wait, another section that is just passing the turnstile must not look as if no slot were free.
+            // The turnstile may be busy only because another session is passing through it. A request that does not
+            // wait would then fail although a slot is free, so retry briefly while there is a free slot.
             let Some(pause) = pauses.next().filter(|_| !deadline.waits()) else { break entered };
             match query_with_retry::<D, C, _>(conn, &IsAnyFree(slots)).await {
                 Ok(true) => D::pause(pause).await,
@@ -118,7 +128,8 @@ impl LockTracker {
         Ok(response)
     }
 
-    /// In the turn, until this many slots are held.
+    /// Polls the slots until the session holds `wanted` of them. The session must hold the turnstile, which is released
+    /// when the last slot is acquired.
     async fn take_slots<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -129,11 +140,11 @@ impl LockTracker {
     ) -> Result<(), NamedLockError> {
         let mut round = 0;
         while self.slots.is_some() {
-            // The turnstile is held, too.
+            // `self.held` includes the turnstile, so it equals `wanted` when exactly one slot is missing.
             let is_last = self.held == wanted;
             let mut candidates: Vec<_> =
                 (0..slots.slots().len()).filter(|&slot| !self.is_recorded_as_held(&slots.slots()[slot])).collect();
-            // Another one is awaited each time.
+            // The statement waits only for the first candidate, so put a different slot first in each round.
             let first = round % candidates.len();
             candidates.rotate_left(first);
             let awaited = &slots.slots()[candidates[0]];
@@ -152,7 +163,8 @@ impl LockTracker {
                     pause = Duration::ZERO;
                 }
                 Response::SlotWithoutTurnstile(slot) => {
-                    // A proxy has released the turnstile in vain in another session, which may hold the slot.
+                    // The session that got the slot did not hold the turnstile. A proxy may have sent the statement to
+                    // another session, which must not keep the slot.
                     self.check_slot::<D, C>(conn, &slots.slots()[slot], session, deadline).await?;
                     return Err(interrupted(awaited, deadline));
                 }
@@ -169,7 +181,8 @@ impl LockTracker {
         self.names.as_slice()[..self.held].contains(name)
     }
 
-    /// A proxy may have acquired it in another session than the turnstile.
+    /// Checks that `slot` was granted to the session that holds the turnstile. A proxy may have sent the two requests
+    /// to different sessions.
     async fn check_slot<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -181,13 +194,14 @@ impl LockTracker {
         self.check_response::<D, C>(conn, acquire::Response::Granted(session), deadline).await
     }
 
-    /// Makes this the next name after those that are held.
+    /// Replaces the tracker's names with the names that are held, followed by `name`.
     fn set_next_name(&mut self, name: LockName) {
         let held = &self.names.as_slice()[..self.held];
         self.names = held.iter().cloned().chain([name]).collect::<Vec<_>>().into();
     }
 
-    /// The next name is held, a slot. `is_last`: the turnstile was released.
+    /// Records that the next name, which is a slot, is now held. If `is_last` is set, the turnstile was released, so it
+    /// is removed from the names.
     fn record_slot(&mut self, slots: &Slots, is_last: bool) {
         self.held += 1;
         if is_last {
@@ -197,7 +211,7 @@ impl LockTracker {
         }
     }
 
-    /// The inner section runs under the slot of the outer one. Returns whether there is one.
+    /// Borrows the slot that an outer section holds. Returns `false` if the session holds no slot.
     pub(super) async fn borrow_slot<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -213,15 +227,15 @@ impl LockTracker {
             }
             Ok(None) => Ok(false),
             Err(source) => {
-                // No lock is in doubt, but the connection is.
+                // No lock is in doubt, but the query failed despite retries, so the connection can't be trusted.
                 self.kill::<D, C>(conn).await;
                 Err(NamedLockError::Broken { name: slots.turnstile().clone(), source })
             }
         }
     }
 
-    /// The inner section runs under the turnstile of the outer one, which holds all slots, too. Returns whether there
-    /// is one.
+    /// Borrows the turnstile from an exclusive outer section, which also holds all slots. Returns `false` if the
+    /// session does not hold the turnstile.
     pub(super) async fn borrow_turnstile<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -233,12 +247,13 @@ impl LockTracker {
             self.borrowed.push(0);
             self.held = 1;
         }
-        // Of this name only, and others are requested together with it.
+        // The query above checked only the turnstile, but the next request also includes slots.
         self.was_not_held = false;
         Ok(is_outer)
     }
 
-    /// Refuses an upgrade before it waits: two of them would wait for each other.
+    /// Returns `AlreadyHeld` if an exclusive section would have to wait while an outer section of the same session
+    /// holds a slot. Two sessions that both tried such an upgrade would wait for each other.
     pub(super) async fn refuse_upgrade<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -263,10 +278,11 @@ impl LockTracker {
         query_with_retry::<D, C, _>(conn, &FirstHeld { names, session: session.get() }).await
     }
 
-    /// After a statement with no clear response, any of the locks may be held.
+    /// Finds out which of the turnstile and the slots the session holds after a statement with no clear response.
     ///
-    /// Those that the session did not hold before are released. Otherwise, they may belong to an outer section, as a
-    /// single lock may (see [`resolve_doubt`](Self::settle)).
+    /// If the session is known to have held none of them before, the locks that it holds now are recorded for release.
+    /// Otherwise they may belong to an outer section, so the session is killed, as in
+    /// [`resolve_doubt`](Self::resolve_doubt).
     pub(super) async fn resolve_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
         let Ok(session) = who_am_i::<D, C>(conn).await else { return self.kill::<D, C>(conn).await };
         while !self.killed {
@@ -283,7 +299,7 @@ impl LockTracker {
     }
 }
 
-/// By the smallest statement that has as many attempts.
+/// Sends the smallest variant of [`Enter`] that has an attempt for every slot.
 async fn try_to_enter<D: Driver<C>, C>(conn: &mut C, slots: &Slots, is_last: bool) -> Result<Entered, Failed> {
     match (slots.slots().len(), is_last) {
         (..=4, true) => D::query_diagnosed(conn, &Enter::<4, true>(slots)).await,

@@ -1,4 +1,7 @@
-//! The promise, for every sequence of responses, errors, interruptions of `KILL QUERY`, and panics, up to a depth.
+//! Checks the protocol's invariants for every sequence of responses, errors, interruptions by `KILL QUERY` and panics,
+//! up to a fixed length.
+//!
+//! The main invariants are that no lock leaks, and that a section is `Ok` only if the server confirmed its release.
 
 mod slots;
 mod trace;
@@ -31,7 +34,7 @@ enum PriorHolder {
     Nobody,
     OuterSection,
     Elsewhere,
-    /// Elsewhere, until this session has requested it once.
+    /// Another session holds the lock, and releases it as soon as this session has requested it once.
     BrieflyElsewhere,
 }
 
@@ -42,11 +45,11 @@ struct Case {
     reentrant: bool,
     idle_limit: bool,
     before: PriorHolder,
-    /// The lock of which `before` tells.
+    /// The name of the lock whose holder `before` describes.
     held: &'static str,
     /// The lock that a proxy requests in a second session.
     proxied: Option<&'static str>,
-    /// The names are a turnstile and slots.
+    /// For permits, how many slots are wanted. `names` then lists the turnstile and the slots.
     slots: Option<Wanted>,
 }
 
@@ -61,7 +64,7 @@ const PLAIN: Case = Case {
     slots: None,
 };
 
-/// More than one statement takes.
+/// More names than fit into one batch.
 const MANY: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 const CASES: [Case; 20] = [
@@ -96,7 +99,7 @@ impl Case {
         Names::in_locking_order(names).unwrap()
     }
 
-    /// The lock that somebody holds before the section begins.
+    /// Returns the lock that is held before the section begins, and its holder.
     fn held_before(&self) -> Option<(&'static str, ConnectionId)> {
         match self.before {
             PriorHolder::Nobody => None,
@@ -113,6 +116,7 @@ enum Outcome {
     Panicked,
 }
 
+/// The behaviour of the section's closure.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Work {
     Nothing,
@@ -136,7 +140,7 @@ const WORKS: [Work; 8] = [
 ];
 
 impl Work {
-    /// Whether this is what the caller is to be told, if the session lives to the end.
+    /// Returns whether `error` is the correct result for this closure, provided that the session survives.
     fn is_reported_by(self, error: Option<&NamedLockError>) -> bool {
         match (self, error) {
             (Self::Nothing | Self::MarksBroken | Self::LocksOnceMore, reported) => reported.is_none(),
@@ -163,8 +167,8 @@ impl Work {
     }
 }
 
-/// One section as the blocking world runs it, from acquire to release, and again in a panic. Returns which of the works
-/// was run.
+/// Runs one section as the blocking API does, including the clean-up after a panic. Returns the outcome, and which of
+/// `works` was run as the closure.
 fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work]) -> (Outcome, Option<Work>) {
     conn.server.proxied = case.proxied;
     conn.server.others_release_at_once = case.before == PriorHolder::BrieflyElsewhere;
@@ -172,8 +176,8 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     let idle_limit = case.idle_limit.then(|| IdleLimit::new(Duration::from_secs(60)).unwrap());
     let slots = case.slots.map(|wanted| slots::of_family(case.names.len() - 1, wanted));
     let Case { timeout, reentrant, .. } = case;
-    // A sequence is replayed from its start, and a millisecond less would change a statement. So a short timeout has
-    // passed already, and a long one has not begun.
+    // Each sequence is replayed from its start and must send the same statements, so elapsed time must not matter. A
+    // short timeout is therefore made to have expired already, and a long one to start in the future.
     let deadline = timeout.start_at(match timeout {
         Timeout::After(time) if time < Duration::from_millis(1) => Instant::now() - time,
         _ => Instant::now() + Duration::from_secs(86_400),
@@ -203,7 +207,7 @@ fn section(conn: &mut FakeConnection, case: Case, names: &Names, works: &[Work])
     (outcome, work)
 }
 
-/// A session that is as it was, or is no more.
+/// Asserts that the session has its original timeouts or was killed.
 fn assert_timeouts(conn: &FakeConnection, context: impl Fn() -> String) {
     let restored = conn.server.wait_timeout.is_none_or(|seconds| seconds == WAIT_TIMEOUT);
     assert!(restored || was_killed(conn), "the timeouts stay short: {}", context());
@@ -213,8 +217,8 @@ fn was_killed(conn: &FakeConnection) -> bool {
     conn.exchanges.contains(&Exchange::KillOwn)
 }
 
-/// The lock may be held by another session, which could not be killed. Either the caller was told so, or the server had
-/// said that it granted the lock to that session.
+/// Returns whether a session that could not be killed may hold the lock. That is accepted if the section reported the
+/// failed kill, or if the server reported a grant to that session.
 fn may_be_held_elsewhere(trace: &Trace<'_>, outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Ran(error) => matches!(error, Some(NamedLockError::ConnectionSwapped { source: Some(_), .. })),
@@ -231,7 +235,7 @@ fn assert_invariants(conn: &FakeConnection, case: Case, work: Option<Work>, outc
         let is_gone = was_killed(conn) || conn.server.is_own_session_gone;
         let killed = conn.is_broken && (is_gone || may_be_held_elsewhere(&trace, outcome));
         assert!(trace.is_known_to_be_free() || killed || trace.is_outer(), "`{name}` may leak: {}", context());
-        // Not every slot is acquired.
+        // A section with permits acquires only some of the slots, so only the granted slots need a release.
         let is_in_use = case.slots.is_none() || trace.was_granted();
         assert!(
             !is_ok || !is_in_use || trace.is_confirmed(),
@@ -244,7 +248,7 @@ fn assert_invariants(conn: &FakeConnection, case: Case, work: Option<Work>, outc
             use acquire::Response::{Granted, GrantedUnderPseudoId};
             granted |= match (trace.acquire_response(exchange), exchange) {
                 (Some(response), _) => matches!(response, Some(Granted(_) | GrantedUnderPseudoId)),
-                // What is held after that was not held before.
+                // The session did not hold the lock at this point, so a later release can't affect an outer section.
                 (None, Exchange::WhoHolds(_, Some(ownership))) => !ownership.is_own_session(),
                 _ => false,
             };
@@ -255,7 +259,7 @@ fn assert_invariants(conn: &FakeConnection, case: Case, work: Option<Work>, outc
             );
         }
     }
-    // Timeouts that can't be restored cost the session, after the release.
+    // With an idle limit, an `Ok` section may kill its session after the release, if it can't restore the timeouts.
     assert!(!is_ok || !was_killed(conn) || case.idle_limit, "killed, and yet Ok: {}", context());
     let first = conn.exchanges.iter().find(|exchange| matches!(exchange, Exchange::WhoHolds(..)));
     let is_outer = matches!(first, Some(Exchange::WhoHolds(_, Some(ownership))) if ownership.is_own_session());
@@ -316,7 +320,7 @@ fn run_each(
 
 #[test]
 fn for_any_responses_no_lock_leaks_and_ok_implies_a_confirmed_release() {
-    // The second statement of a wait by a fraction of a second is a longer way.
+    // A wait with a fractional timeout needs a second statement, so explore one step further.
     let depth = |case: &Case| match case.timeout {
         Timeout::After(time) if time.subsec_millis() > 0 => 5,
         _ => 4,
@@ -324,7 +328,8 @@ fn for_any_responses_no_lock_leaks_and_ok_implies_a_confirmed_release() {
     assert!(run_all(Faults::Anything, depth, assert_invariants) > 80_000);
 }
 
-/// But for a lock that was granted by a statement which then failed: nobody can tell whose it is.
+/// The exception is a lock that was granted by a statement which then failed. The session is killed in that case,
+/// because the lock might belong to an outer section.
 #[test]
 fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     let count = run_all(
@@ -332,11 +337,11 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
         |_| 6,
         |conn, case, work, outcome| {
             assert_invariants(conn, case, work, outcome);
-            // A query beforehand leaves no doubt.
+            // A re-entrant section queries the holder before each request, so it knows which section a lock belongs to.
             let has_no_response =
                 |exchange: &Exchange| matches!(exchange, Exchange::GetLock(_, None) | Exchange::GetLocks(_, None));
             let in_doubt = !case.reentrant && conn.exchanges.iter().any(has_no_response);
-            // A connection that a proxy spreads over two sessions is not healthy.
+            // A connection does not count as healthy if a proxy spreads its statements over two sessions.
             let is_spread = case.proxied.is_some() && matches!(outcome, Outcome::NotRun(NamedLockError::Broken { .. }));
             assert!(
                 in_doubt || is_spread || !was_killed(conn),
@@ -344,7 +349,8 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
                 conn.exchanges
             );
             if let Outcome::Ran(error) = outcome {
-                // A release that was interrupted may have been the last, so that the next response is "not held".
+                // An interrupted release may have freed the lock. The retry then finds the lock not held, which changes
+                // the result.
                 let release_was_interrupted =
                     conn.exchanges.iter().any(|exchange| matches!(exchange, Exchange::Release(_, None)));
                 let is_reported =
@@ -356,7 +362,8 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
             if was_killed(conn) || work == Some(Work::Unlocks) {
                 holders.extend(case.held_before().filter(|(_, holder)| *holder == OWN && holders.is_empty()));
             }
-            // A proxy's second session can't be told from anybody else's, if the server's response is missing.
+            // If the response to the request was lost, the proxy's second session looks like an unrelated holder, so it
+            // may keep the lock.
             let proxied = Trace { name: case.proxied.unwrap_or_default(), exchanges: &conn.exchanges };
             if conn.exchanges.iter().any(|exchange| proxied.acquire_response(exchange) == Some(None)) {
                 return;
@@ -372,7 +379,7 @@ fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     assert!(count > 50_000);
 }
 
-/// More in a row than there are attempts.
+/// Interrupts 30 statements in a row, which is more than the 20 attempts that a statement gets.
 #[test]
 fn invariants_hold_when_interruptions_outlast_all_retries() {
     assert!(run_all(Faults::Interrupts { in_a_row: 30 }, |_| 6, assert_invariants) > 25_000);

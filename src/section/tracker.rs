@@ -1,4 +1,4 @@
-//! The locks that a session holds, and so what must be released.
+//! Tracks which locks a session holds for a section, and therefore must release.
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -23,24 +23,27 @@ use crate::{
     statement::{holder::LockOwnership, session::Timeouts, slots::CountHeld},
 };
 
-/// The locks of one section that a session holds, or may hold.
+/// The locks that a session holds, or may hold, for one section.
 ///
-/// It exists before the first statement is sent and is updated after each one, so it always says what is left to be
-/// released.
+/// The tracker is created before the first statement is sent and is updated after each statement, so it always knows
+/// what remains to be released.
 #[derive(Debug)]
 pub(crate) struct LockTracker {
     pub(super) names: Names,
-    /// The session that holds the locks, once there is one.
+    /// The id of the session that holds the locks, or 0 until the server has reported it.
     pub(super) session: ConnectionId,
-    /// How many of the names are held: a prefix.
+    /// The number of locks that are held. These are the first `held` entries of `names`.
     pub(super) held: usize,
-    /// The next name may be held, too: the request had no clear response, or none yet.
+    /// Whether the session may also hold `names[held]`, because the request for that lock is still in flight or got no
+    /// clear response.
     pub(super) in_doubt: bool,
-    /// The session did not hold this name right before it was requested: the server confirmed that.
+    /// Whether the server confirmed, right before the current request, that the session did not hold the requested
+    /// lock. If so, a lock that is in doubt can't belong to an outer section.
     pub(super) was_not_held: bool,
-    /// Slots of which some are to be held, until they are: any of them may be in doubt.
+    /// The slots to choose from, while the section is still acquiring permits. During that time, any of these slots
+    /// may be in doubt.
     pub(super) slots: Option<Arc<Slots>>,
-    /// Which of the names an outer section holds. They must not be released here.
+    /// The indexes in `names` of the locks that an outer section holds. This section must not release those locks.
     pub(super) borrowed: Vec<usize>,
     /// How many transactions and savepoints were open when the section began. They belong to an outer section.
     pub(super) outer_depth: u32,
@@ -48,11 +51,11 @@ pub(crate) struct LockTracker {
     pub(super) timeouts: Option<Timeouts>,
     /// The session's `wait_timeout` under an idle limit.
     pub(crate) idle_limit: Option<Duration>,
-    /// The session was killed from within, and the connection marked.
+    /// Whether the session was told to kill itself, and the connection was marked as broken.
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,
-    /// For a leader: whether the locks count as lost if the server is read-only.
+    /// Set only for a leader. While the flag is true, the locks count as lost if the server is read-only.
     needs_writable: Option<Arc<AtomicBool>>,
 }
 
@@ -75,7 +78,7 @@ impl LockTracker {
         }
     }
 
-    /// Returns the hold of a re-entrant section inside the one that holds these locks.
+    /// Returns a tracker for a re-entrant inner section, which borrows all of this tracker's locks.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&self) -> Self {
         let held = self.names.as_slice().len();
@@ -94,11 +97,12 @@ impl LockTracker {
         &self.names.as_slice()[index]
     }
 
+    /// Makes [`still_holds`](Self::still_holds) fail if the server is read-only while `needs_writable` is true.
     pub(crate) fn watch_for_demotion(&mut self, needs_writable: Arc<AtomicBool>) {
         self.needs_writable = Some(needs_writable);
     }
 
-    /// Whether the session may be waiting for a lock on the server.
+    /// Returns whether the session may be waiting for a lock on the server.
     pub(crate) fn may_be_waiting(&self) -> bool {
         self.in_doubt
     }
@@ -111,13 +115,13 @@ impl LockTracker {
         self.killed = true;
     }
 
-    /// Whether the release also rolls back a transaction that raw SQL has begun.
+    /// Sets whether the release also rolls back a transaction that raw SQL has begun.
     #[cfg(feature = "job")]
     pub(crate) fn roll_back_raw(&mut self, rolls_back: bool) {
         self.rolls_back_raw = rolls_back;
     }
 
-    /// The session had these timeouts before. They are restored after the release.
+    /// Records the session's original timeouts, so that they are restored after the release.
     #[cfg(feature = "quorum")]
     pub(crate) fn restore_later(&mut self, before: Timeouts) {
         self.timeouts = Some(before);
@@ -127,8 +131,8 @@ impl LockTracker {
         self.timeouts.is_some()
     }
 
-    /// Returns whether the server says that this session holds every lock and, on MariaDB, is in no transaction. If
-    /// not, [`release`](Self::release) finds out why.
+    /// Returns whether the server confirms that this session holds every lock. On MariaDB, the session must also be
+    /// outside a transaction. After `false`, call [`release`](Self::release) to find out the reason.
     pub(crate) async fn is_confirmed<D: Driver<C>, C>(&self, conn: &mut C) -> bool {
         for name in self.names.as_slice() {
             match who_holds::<D, C>(conn, name).await {
@@ -139,7 +143,8 @@ impl LockTracker {
         true
     }
 
-    /// Confirms only the first lock, and returns the server that it is held on.
+    /// Checks the first lock as [`is_confirmed`](Self::is_confirmed) does. If the lock is confirmed, returns the
+    /// identity of the server on which it is held.
     #[cfg(feature = "blocking")]
     pub(crate) async fn confirmed_on<D: Driver<C>, C>(&self, conn: &mut C) -> Option<ServerIncarnation> {
         let (ownership, server) = held_on::<D, C>(conn, self.names.first()).await.ok()?;
@@ -167,11 +172,11 @@ impl LockTracker {
         Ok(true)
     }
 
-    /// Kills the session, which frees its locks, and makes the pool close the connection. For a release that can't be
-    /// confirmed.
+    /// Kills the session to free its locks, and marks the connection as broken so that a pool closes it. This is the
+    /// fallback when a release can't be confirmed.
     pub(super) async fn kill<D: Driver<C>, C>(&mut self, conn: &mut C) {
         kill_own::<D, C>(conn).await;
-        // Only now, because a hook of the application may have panicked during the kill.
+        // Set the flag last. If an instrumentation hook panics during the kill, the session may still be alive.
         self.killed = true;
     }
 

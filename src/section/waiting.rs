@@ -1,4 +1,4 @@
-//! Waiting in the server's queue, and why a wait ended without the lock.
+//! Waits for a lock in the server's queue, and determines why a wait ended without the lock.
 
 use std::time::Duration;
 
@@ -18,15 +18,15 @@ use crate::{
     time::{Deadline, Timeout},
 };
 
-/// In seconds. An endless async wait queues again after this time, since only a response shows that its connection is
-/// alive.
+/// The length, in seconds, of each step of an async wait that has no timeout. The lock is requested again after each
+/// step, because only a response shows that the connection is still alive.
 const ENDLESS_WAIT_STEP: u32 = 30;
 
-/// Waits in the server's queue.
+/// Requests the lock, and waits for it in the server's queue.
 ///
 /// # Errors
 ///
-/// Returns why there was no response. **The lock may be held nevertheless.**
+/// Returns an error if the statement failed or got no response. **The session may hold the lock nevertheless.**
 pub(super) async fn wait_for_lock<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
@@ -58,7 +58,8 @@ async fn wait_once<D: Driver<C>, C>(
         Wait::Seconds(seconds) => {
             D::query_diagnosed(conn, &GetLock { name, seconds }).await.map(|response| (response, true))
         }
-        // MySQL first tries once, so that a free lock costs it one round trip, too.
+        // MariaDB waits for the fractional timeout. MySQL can't, so it only tries once here and waits in a second
+        // statement below. A free lock thus takes one round trip on both servers.
         Wait::Millis(millis) => {
             D::query_diagnosed(conn, &GetLockOrTryOnce { name, seconds: f64::from(millis) / 1000.0 }).await
         }
@@ -73,22 +74,23 @@ async fn wait_once<D: Driver<C>, C>(
     }
 }
 
-/// The session's `max_execution_time` has ended the wait. A hint on each acquire would prevent that, but costs a
-/// section 4–5 %.
+/// Continues a wait that the session's `max_execution_time` has ended early.
+///
+/// An optimizer hint on every acquire would prevent the interruption, but would slow down uncontended sections.
 async fn resume_after_time_limit<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
     deadline: Deadline,
     limited: Failed,
 ) -> Result<Response, NamedLockError> {
-    // The grant may have come at that very moment.
+    // The lock may have been granted just as the limit expired, so wait again only if the session does not hold it.
     match holds_lock::<D, C>(conn, name).await {
         Ok(false) => wait_with_hint::<D, C>(conn, name, deadline).await,
         _ => Err(classify_failure(name, deadline, limited)),
     }
 }
 
-/// Waits on MySQL for as long as remains, by a time limit that overrides the session's.
+/// Waits on MySQL until the deadline, using a `MAX_EXECUTION_TIME` hint that overrides the session's limit.
 async fn wait_with_hint<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,
@@ -103,7 +105,8 @@ async fn wait_with_hint<D: Driver<C>, C>(
     }
     let seconds = if waits_in_steps::<D, C>(deadline) { ENDLESS_WAIT_STEP } else { millis / 1000 + 1 };
     D::query_diagnosed(conn, &GetLockOnMysql { name, millis, seconds }).await.map_err(|failed| match failed.number {
-        // This statement's own limit. No response: the lock is in doubt. The longest limit is no timeout, but 49 days.
+        // The limit in our hint has expired, so the wait timed out, although the lock stays in doubt. `u32::MAX` is an
+        // exception, because it only caps a longer timeout at 49 days.
         Some(MYSQL_TIME_LIMIT) if millis < u32::MAX => timed_out(name.clone(), deadline),
         Some(NOT_RECORDED) | None if deadline.has_passed() && !OutOfSync::is(&failed.error) => {
             timed_out(name.clone(), deadline)
@@ -116,7 +119,8 @@ const MARIADB_TIME_LIMIT: i32 = 1969;
 pub(super) const MYSQL_TIME_LIMIT: i32 = 3024;
 const MYSQL_NAMED_LOCK_DEADLOCK: i32 = 3058;
 
-/// Returns the reason for a refusal by the server's error number. The number is `None` if it can no longer be queried.
+/// Converts a failed acquire to a `NamedLockError`, based on the server's error number. The number is `None` if it
+/// could not be read.
 pub(super) fn classify_failure(
     name: &LockName,
     deadline: Deadline,

@@ -1,7 +1,7 @@
-//! The acquire of a lock.
+//! The statements that acquire one lock.
 //!
-//! The columns have aliases, because a column is otherwise named by its whole expression, which is copied for each
-//! result.
+//! The columns have short aliases. Without an alias, a column is named after its whole expression, and that name is
+//! copied for each result.
 
 use std::time::Duration;
 
@@ -14,19 +14,20 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
 use crate::{name::LockName, session::ConnectionId, time::Timeout};
 
-/// The server's response.
+/// The server's response to a request for a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// This session holds the lock now, and did not before.
+    /// This session now holds the lock, and did not hold it before.
     Granted(ConnectionId),
-    /// This session holds the lock now, and may have held it before: its `pseudo_thread_id` is set, so
-    /// `CONNECTION_ID()` is not its id.
+    /// This session now holds the lock, but may have held it before. The statement can't tell, because the session has
+    /// set `pseudo_thread_id`, so that `CONNECTION_ID()` is not its real id.
     GrantedUnderPseudoId,
-    /// This session already held it. Nothing was added.
+    /// This session already held the lock, so the statement did not acquire it again.
     HeldBefore(ConnectionId),
-    /// Another session holds it.
+    /// Another session holds the lock.
     Busy,
-    /// NULL, which MariaDB returns after `KILL QUERY` and to a statement time limit. **The lock may be held.**
+    /// The result was NULL, which MariaDB returns after `KILL QUERY` or when a statement time limit expires. **The
+    /// session may hold the lock.**
     Unclear,
 }
 
@@ -40,24 +41,29 @@ fn read(response: Option<i32>, session: Option<u64>) -> Response {
     }
 }
 
-/// Waits for whole seconds. `2` is for a lock that this session holds already: `GET_LOCK` would count up, and then one
-/// release would not free it.
+/// Acquires a lock, with a timeout in whole seconds.
+///
+/// If this session already holds the lock, the statement returns 2 instead of calling `GET_LOCK`. Another call would
+/// increase the lock's count, and one release would then not free the lock.
 pub(crate) struct GetLock<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) seconds: u32,
 }
 
-/// Waits for parts of a second, which MySQL rounds. MariaDB, and it alone, reads `/*M! … */` (MariaDB manual, "Comment
-/// Syntax") and waits; MySQL multiplies the timeout by zero. The second result is whether the server has waited.
+/// Acquires a lock with a fractional timeout on MariaDB, and tries once without waiting on MySQL.
+///
+/// MySQL would round a fractional timeout. Only MariaDB executes `/*M! … */` (MariaDB manual, "Comment Syntax"), and
+/// the statement uses this to multiply the timeout by zero on MySQL. The `bool` in the response says whether the server
+/// applied the timeout.
 pub(crate) struct GetLockOrTryOnce<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) seconds: f64,
 }
 
-/// Waits for a part of a second on MySQL: by an execution time limit, unless `GET_LOCK`'s own timeout of `seconds`
-/// comes first.
+/// Acquires a lock on MySQL, with a timeout in milliseconds. The wait ends at an execution time limit of `millis`, or
+/// at `GET_LOCK`'s own timeout of `seconds` if that comes first.
 ///
-/// The limit stands in a hint, which takes a literal only, so the statement is not to be cached.
+/// The limit is an optimizer hint, which accepts only a literal, so this statement must not be cached.
 pub(crate) struct GetLockOnMysql<'a> {
     pub(crate) name: &'a LockName,
     pub(crate) millis: u32,
@@ -71,7 +77,8 @@ fn push_get_lock<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, name: 
     push_name(out, name)
 }
 
-/// The session's id, or NULL if this is not what others see it by. Right after the response, whose lock it looks at.
+/// Pushes a column that is `CONNECTION_ID()` if that id holds the lock, and NULL otherwise. After a grant, NULL means
+/// that the session has set `pseudo_thread_id`. This column must come right after the one that acquires the lock.
 pub(super) fn push_session<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     name: &'b LockName,
@@ -175,16 +182,17 @@ impl Statement for GetLockOnMysql<'_> {
     }
 }
 
-/// A timeout as the servers accept it.
+/// A timeout in a form that can be sent to the server.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Wait {
-    /// Both servers wait for whole seconds exactly.
+    /// A whole number of seconds, which both MySQL and MariaDB honour exactly.
     Seconds(u32),
-    /// Not a whole second: MariaDB accepts it, MySQL would round it.
+    /// A timeout with a fraction of a second. MariaDB accepts it, but MySQL would round it.
     Millis(u32),
 }
 
-/// "For ever": 31 years. Negative timeouts mean it on MySQL only, and MariaDB's arithmetic overflows well above it.
+/// The timeout that stands for "forever", which is 31 years in seconds. A negative timeout means "forever" only on
+/// MySQL, and much larger values overflow on MariaDB.
 const LONGEST_WAIT: u32 = 1_000_000_000;
 
 impl Wait {
@@ -192,13 +200,14 @@ impl Wait {
 }
 
 impl From<Timeout> for Wait {
-    /// Rounds up to the millisecond, so that a waiter never gives up too early.
+    /// Rounds up to whole milliseconds, so that a wait never times out too early.
     fn from(timeout: Timeout) -> Self {
         let Timeout::After(timeout) = timeout else { return Self::Seconds(LONGEST_WAIT) };
         let millis = timeout.as_nanos().div_ceil(1_000_000);
         match u32::try_from(millis) {
             Ok(millis) if millis % 1000 != 0 => Self::Millis(millis),
-            // Beyond 49 days the fraction of a second is rounded up, too.
+            // Beyond 49 days, the milliseconds don't fit into a `u32`, so such a timeout is rounded up to whole
+            // seconds.
             _ => Self::Seconds(u32::try_from(millis.div_ceil(1000)).map_or(LONGEST_WAIT, |s| s.min(LONGEST_WAIT))),
         }
     }
@@ -260,7 +269,7 @@ mod tests {
             };
             prop_assert!(sent >= timeout, "{sent:?}");
             prop_assert!(sent - timeout < unit, "{sent:?}");
-            // Whole seconds only if they are exact to the millisecond, or too long for a limit in milliseconds.
+            // The timeout is rounded up by less than a millisecond, unless it is too long to express in milliseconds.
             let exact = sent - timeout < Duration::from_millis(1);
             prop_assert!(exact || timeout > Duration::from_millis(u32::MAX.into()), "{sent:?}");
         }

@@ -1,7 +1,7 @@
-//! Diesel's two backends for these servers, so that each statement is written once.
+//! Abstracts over Diesel's `Mysql` and `Mariadb` backends, so that each statement is written only once.
 //!
-//! Rust has no bound "for every backend". So statements and rows are bounded by both, and [`NamedLockBackend`] selects
-//! one.
+//! Rust can't express the bound "for every backend". Statements and rows therefore have bounds for both backends, and
+//! the methods of [`NamedLockBackend`] select the implementation for one of them.
 
 #[cfg(feature = "async")]
 use std::sync::OnceLock;
@@ -37,9 +37,10 @@ impl<ST, R: FromSqlRow<ST, Mysql> + FromSqlRow<ST, Mariadb>> FromRow<ST> for R {
 
 pub trait Sealed {}
 
-/// A backend of Diesel that has named locks: `Mysql`, and with the feature `mariadb` also `Mariadb`.
+/// A Diesel backend that supports named locks. `Mysql` is always supported, and `Mariadb` needs the `mariadb` feature.
 ///
-/// It can't be implemented outside this crate. Only code that is generic over both backends needs to name it:
+/// This trait can't be implemented outside this crate. You only need to name it in code that is generic over both
+/// backends:
 ///
 /// ```
 /// use diesel_named_lock::{NamedLockBackend, NamedLockConnection};
@@ -84,7 +85,8 @@ pub trait NamedLockBackend:
         C: AsyncConnection<Backend = Self>,
         Q: Query + Sql + 'q;
 
-    /// The padding of async queries, made once because binding it value by value is slow.
+    /// Returns the NULL parameters with which async queries are padded. They are built once, because binding them one
+    /// by one is slow.
     #[cfg(feature = "async")]
     #[doc(hidden)]
     fn padding() -> &'static RawBytesBindCollector<Self>;

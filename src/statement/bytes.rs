@@ -1,7 +1,7 @@
-//! Binds bytes so that no character set of the session changes them.
+//! Binds bytes as hexadecimal digits, so that the session's character set can't change them.
 //!
-//! mysql_async sends all bytes as text, which a server converts before any cast in the statement applies. Hexadecimal
-//! digits survive that.
+//! mysql_async sends all bytes as text, and the server converts that text before any cast in the statement applies.
+//! Hexadecimal digits survive this conversion.
 
 use std::io::Write;
 
@@ -18,7 +18,7 @@ use super::backend::NamedLockBackend;
 pub(crate) fn push_bytes<'b, DB: NamedLockBackend>(out: &mut AstPass<'_, 'b, DB>, bytes: &'b [u8]) -> QueryResult<()> {
     out.push_sql("UNHEX(CONVERT(");
     DB::bind::<Hex, _>(out, bytes)?;
-    // In a character set such as `ucs2`, a digit has several bytes.
+    // Convert to ASCII first, because a digit takes several bytes in a character set such as `ucs2`.
     out.push_sql(" USING ascii))");
     Ok(())
 }
@@ -40,7 +40,7 @@ impl HasSqlType<Hex> for super::backend::Mariadb {
 
 impl<DB: NamedLockBackend> ToSql<Hex, DB> for [u8] {
     fn to_sql<'b>(&'b self, out: &mut Output<'b, '_, DB>) -> serialize::Result {
-        // The longest name fits, so that Diesel's buffer is allocated only once.
+        // The longest lock name fits into one chunk, so that Diesel's buffer is allocated only once.
         let mut digits = [[0; 2]; 192];
         for chunk in self.chunks(digits.len()) {
             for (pair, byte) in digits.iter_mut().zip(chunk) {

@@ -1,4 +1,4 @@
-//! Which session holds a lock, on which server, and what that session is doing.
+//! Queries that find out which session holds a lock, which server it is on, and what that session is doing.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::{
     session::{ConnectionId, SessionInfo},
 };
 
-/// The querying session, and the one that holds the lock.
+/// The holder of a lock, together with the identity and state of the session that sent the query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LockOwnership {
     /// The value of `CONNECTION_ID()`.
     pub(crate) own_session: ConnectionId,
     pub(crate) holder: Option<ConnectionId>,
-    /// Whether this session is inside a transaction, which raw SQL may have begun. `None` if the server has no
-    /// variable for it.
+    /// Whether this session is inside a transaction, including one that raw SQL began. This is `None` on MySQL, which
+    /// has no `@@in_transaction` variable.
     pub(crate) in_transaction: Option<bool>,
 }
 
@@ -65,18 +65,21 @@ impl Statement for WhoHolds<'_> {
     }
 }
 
-/// One run of one server process, as it was seen once. After a restart, and on another server, another session may have
-/// the same id.
+/// Identifies one run of a server process, from its start to its shutdown, as observed by one query.
+///
+/// A session id is meaningful only within such a run. After a restart, or on another server, a different session may
+/// have the same id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerIncarnation {
-    /// Port and host.
     port_and_host: Vec<u8>,
-    /// In seconds since 1970, by the server's clock.
+    /// The server's start time according to `UUID_SHORT()`, in seconds since 1970 by the server's clock.
     started: u64,
+    /// The time of the query, in seconds since 1970 by the server's clock.
     seen: u64,
 }
 
-/// `UUID_SHORT()` has the second of the start above its lowest 24 bits, in both manuals ("Miscellaneous Functions").
+/// The columns from which a [`ServerIncarnation`] is read. `UUID_SHORT()` contains the server's start time in seconds,
+/// above its lowest 24 bits (MySQL and MariaDB manuals, "Miscellaneous Functions").
 pub(crate) const SERVER_INCARNATION: &str = "CAST(CONCAT_WS(' ', @@port, @@hostname) AS BINARY), (UUID_SHORT() >> 24) & 0xFFFFFFFF, \
                                      CAST(UNIX_TIMESTAMP(SYSDATE()) AS UNSIGNED)";
 
@@ -88,16 +91,19 @@ impl ServerIncarnation {
         Self { port_and_host: port_and_host.unwrap_or_default(), started, seen: seen.unwrap_or_default() }
     }
 
-    /// Returns whether this is the same run as `before`, which was seen earlier.
+    /// Returns whether `self` is the same run of the same server as `before`, which was observed earlier.
     ///
-    /// Each call of `UUID_SHORT()`, also by an application, adds one to the number, and so now and then one to the
-    /// second in it. But a server that was restarted has a second after the one in which it was seen. The clock may
-    /// have been set back since the start.
+    /// The start times need not be equal. Every call of `UUID_SHORT()`, including an application's, increments a
+    /// counter that eventually carries over into the start time. A restarted server can still be recognised, because
+    /// its start time is later than `before.seen`.
+    ///
+    /// Equal start times are accepted in any case, because the server's clock may have been set back since the start.
     pub(crate) fn is_still(&self, before: &Self) -> bool {
         self.port_and_host == before.port_and_host && (self.started == before.started || self.started <= before.seen)
     }
 }
 
+/// Queries the holder of a lock, like [`WhoHolds`], and also the [`ServerIncarnation`].
 pub(crate) struct HeldOn<'a>(WhoHolds<'a>);
 
 impl<'a> HeldOn<'a> {
@@ -130,7 +136,8 @@ impl Statement for HeldOn<'_> {
     }
 }
 
-/// Acquires a lock with a name that no other session uses, and returns its holder. Safe to retry with the same name.
+/// Finds this session's real id, even if `pseudo_thread_id` is set. The statement acquires a lock with a unique name,
+/// reads the lock's holder, and releases the lock. It is safe to retry with the same name.
 pub(crate) struct WhoAmI {
     name: LockName,
 }
@@ -169,7 +176,7 @@ impl Statement for WhoAmI {
     }
 }
 
-/// The entry of a session, which is empty if the process list does not show the session.
+/// A session's row in the process list. All fields are `None` if the list does not show the session.
 #[derive(Debug, Clone, QueryableByName, Default)]
 pub(crate) struct Process {
     #[diesel(sql_type = Nullable<Text>)]
@@ -198,10 +205,10 @@ impl Process {
     }
 }
 
-/// Describes a session as far as the server shows it to this account.
+/// Looks up a session in the process list, with as much detail as this account may see.
 ///
-/// There is always a row: without the PROCESS privilege, and if `KILL QUERY` interrupts the query, it is NULL
-/// throughout.
+/// The query always returns a row. All of its columns are NULL if the account needs the `PROCESS` privilege to see the
+/// session and lacks it, or if `KILL QUERY` interrupts the query.
 pub(crate) struct DescribeSession {
     id: u64,
     list: ProcessList,
@@ -209,10 +216,10 @@ pub(crate) struct DescribeSession {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ProcessList {
-    /// Of both servers. MySQL responds with an error for as long as any session runs a statement with a character above
-    /// U+FFFF.
+    /// Exists on both MySQL and MariaDB. On MySQL, querying this list fails while any session is running a statement
+    /// that contains a character above U+FFFF.
     InformationSchema,
-    /// Of MySQL only, and empty if its Performance Schema is off.
+    /// Exists only on MySQL, and is empty if the Performance Schema is disabled.
     PerformanceSchema,
 }
 
@@ -238,7 +245,7 @@ impl Query for DescribeSession {
     type SqlType = (Nullable<Text>, Nullable<Text>, Nullable<Text>, Nullable<Text>, Nullable<BigInt>);
 }
 
-// Cached by its text.
+// The SQL depends on which list is queried, so Diesel caches this statement by its text instead of by its type.
 not_cached!(DescribeSession);
 
 impl Statement for DescribeSession {

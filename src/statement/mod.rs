@@ -1,6 +1,18 @@
-//! SQL as data: each statement, its parameters, and the meaning of its response.
+//! The SQL statements of sections, with their parameters and the meaning of their responses.
 //!
-//! These are the statements of sections. A feature's own are in its module `sql`. A driver sends them.
+//! Each statement is a type that writes its own SQL through Diesel's `QueryFragment`. This module does no I/O, because
+//! a `Driver` sends the statements. Features such as jobs and fences keep their own statements in their `sql` modules.
+//!
+//! A query that returns one row implements [`Statement`]. Such a query writes only the text that follows `SELECT`, and
+//! converts its row to a *response* such as "granted" or "busy". The blocking driver wraps the query in [`Select`], and
+//! the async driver wraps it in `nonce::SelectWithNonce`.
+//!
+//! `acquire` and `release` handle one lock, `several` handles a batch of locks, and `slots` handles permits. `holder`
+//! finds out who holds a lock, and `session` deals with the session itself. `backend` lets each statement work with
+//! both of Diesel's backends.
+//!
+//! Some statements contain a comment of the form `/*M! … */`. MariaDB executes the text in such a comment and MySQL
+//! ignores it, so one statement can behave differently on the two servers.
 
 pub(crate) mod acquire;
 pub(crate) mod backend;
@@ -26,30 +38,31 @@ pub(crate) use self::bytes::push_bytes;
 use crate::driver::test_doubles::script::Scripted;
 use crate::name::LockName;
 
-/// Only tests construct responses.
+/// An empty stand-in for the trait through which unit tests fake the responses to a statement.
 #[cfg(not(test))]
 pub(crate) trait Scripted {}
 
 #[cfg(not(test))]
 impl<T> Scripted for T {}
 
-/// A query whose result is one row: its columns, what follows them, and what the row means. A driver sends it inside a
-/// [`Select`].
+/// A query that returns exactly one row, and the interpretation of that row.
+///
+/// The query's SQL consists of the columns and any clauses after them. A driver adds the rest, as in [`Select`].
 pub(crate) trait Statement: Query + Sql + Scripted {
     type Row: FromRow<Self::SqlType>;
     type Response: 'static;
 
-    /// How long the statement waits for a lock, at most.
+    /// Returns the longest time for which the statement may wait for a lock.
     fn wait(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Whether Diesel keeps it prepared.
+    /// Returns whether Diesel may keep the prepared statement in its cache.
     fn is_cached(&self) -> bool {
         true
     }
 
-    /// How long MySQL may execute it, in milliseconds.
+    /// Returns the statement's `MAX_EXECUTION_TIME` hint in milliseconds, which only MySQL obeys.
     fn time_limit(&self) -> Option<u32> {
         None
     }
@@ -64,14 +77,14 @@ pub(crate) fn push_name<'b, DB: NamedLockBackend>(
     push_bytes(out, name.as_str().as_bytes())
 }
 
-/// Pushes SQL that names a table of the current database. It is never cached, since it would stay in its first database
-/// after `USE`.
+/// Pushes SQL that names a table in the current database, and prevents the statement from being cached. A cached
+/// statement would keep using its original database after a `USE`.
 pub(crate) fn push_table<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, sql: &str) {
     out.unsafe_to_cache_prepared();
     out.push_sql(sql);
 }
 
-/// Statements that stay in the cache, each under its own type.
+/// Implements `QueryId` so that Diesel caches each statement under the given type.
 macro_rules! cached {
     ($($statement:ty => $id:ty),* $(,)?) => {$(
         impl diesel::query_builder::QueryId for $statement {
@@ -82,7 +95,8 @@ macro_rules! cached {
 }
 pub(crate) use cached;
 
-/// Statements that are prepared for one execution.
+/// Implements `QueryId` without a static id. Diesel then caches the statement by its SQL text, unless the statement
+/// calls `unsafe_to_cache_prepared` or its `is_cached` returns `false`.
 macro_rules! not_cached {
     ($($statement:ty),* $(,)?) => {$(
         impl diesel::query_builder::QueryId for $statement {
@@ -93,9 +107,9 @@ macro_rules! not_cached {
 }
 pub(crate) use not_cached;
 
-/// `SELECT`, the columns of the statement, `LIMIT 1`.
+/// Wraps a [`Statement`] in `SELECT … LIMIT 1`.
 ///
-/// The limit has an effect only in a session whose `sql_select_limit` is 0.
+/// The `LIMIT` makes the query return its row even in a session whose `sql_select_limit` is 0.
 pub(crate) struct Select<'a, S>(pub(crate) &'a S);
 
 fn push_start<S: Statement, DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, statement: &S) {

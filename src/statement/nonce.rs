@@ -1,4 +1,4 @@
-//! The `SELECT` of async connections, which a cancelled statement can't confuse.
+//! The `SELECT` wrapper for async connections, which guards against the effects of an earlier, cancelled statement.
 
 use diesel::{
     mysql::MysqlType,
@@ -9,18 +9,23 @@ use diesel::{
 
 use super::{Statement, backend::NamedLockBackend, push_start};
 
-/// Like [`Select`](super::Select), with a first column that repeats a nonce.
+/// Wraps a statement like [`Select`](super::Select), and adds a first column that echoes a nonce.
 ///
-/// After a future was dropped, the connection may still have the result of an earlier query, which must not be taken
-/// for this one's.
+/// After a future was dropped, the connection may still have an unread response to an earlier query. The nonce keeps
+/// the driver from mistaking that response for the response to this query.
 pub(crate) struct SelectWithNonce<'a, S> {
     pub(crate) statement: &'a S,
     pub(crate) nonce: u64,
 }
 
-/// If a statement was cancelled while it was prepared, the driver takes it for the next one that it prepares. It then
-/// executes it with the wrong values, unless the numbers of parameters differ. With this padding, a release has 31 and
-/// the query for a holder 29. An `INSERT` of several rows and columns never has a prime number.
+/// Unused parameters that give our queries an unusual number of parameters.
+///
+/// If a statement is cancelled while it is being prepared, mysql_async mistakes it for the next statement that it
+/// prepares. It then executes the cancelled statement with the new statement's values, unless the two have different
+/// numbers of parameters.
+///
+/// With this padding, a release has 31 parameters and the query for a holder has 29. Both numbers are prime, so they
+/// can't match an `INSERT` of several rows and several columns.
 const PADDING: &str = ", ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
 
 /// Returns a NULL for each parameter of the padding.
@@ -34,7 +39,7 @@ pub(super) fn padding<DB: NamedLockBackend>() -> RawBytesBindCollector<DB> {
 impl<DB: NamedLockBackend, S: Statement + QueryFragment<DB>> QueryFragment<DB> for SelectWithNonce<'_, S> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         push_start(&mut out, self.statement);
-        // MySQL takes a bare parameter for a string.
+        // The cast is needed because MySQL treats a bare parameter as a string.
         out.push_sql("COALESCE(CAST(");
         DB::bind::<Unsigned<BigInt>, _>(&mut out, &self.nonce)?;
         out.push_sql(" AS UNSIGNED)");

@@ -1,4 +1,4 @@
-//! The release of a lock.
+//! The statement that releases one lock.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment},
@@ -9,24 +9,26 @@ use diesel::{
 use super::{Statement, backend::NamedLockBackend, cached, push_name};
 use crate::{name::LockName, session::ConnectionId};
 
-/// The server's response.
+/// The server's response to the release of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Response {
     /// The session held the lock, and no longer holds it.
     Released,
-    /// The session held the lock more than once, and still holds it: the closure has called `GET_LOCK` by hand.
+    /// The session still holds the lock, because it had acquired the lock more than once. This happens if the closure
+    /// calls `GET_LOCK` itself.
     HeldAgain,
-    /// The session did not hold it.
+    /// The session did not hold the lock.
     NotHeld,
-    /// `CONNECTION_ID()` is another session. Nothing was released.
+    /// `CONNECTION_ID()` did not return the expected id, so nothing was released.
     OtherSession,
 }
 
-/// Releases the lock, once, and only in the session that acquired it.
+/// Calls `RELEASE_LOCK` once, provided that the statement runs in the session that acquired the lock.
 pub(crate) struct ReleaseLock<'a> {
     pub(crate) name: &'a LockName,
+    /// The expected value of `CONNECTION_ID()`.
     pub(crate) session: u64,
-    /// The id by which other sessions see this one.
+    /// The session's real id, as `IS_USED_LOCK` returns it. It differs from `session` if `pseudo_thread_id` is set.
     pub(crate) seen_as: ConnectionId,
 }
 

@@ -1,4 +1,4 @@
-//! Statements about the session itself: its health, timeouts, leftover state, last error and end.
+//! Statements that ping or kill a session, and that read or reset its timeouts, leftover state and last error.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
@@ -31,15 +31,18 @@ impl Statement for Ping {
     fn read(&self, _: Self::Row) {}
 }
 
-/// The variable is a number, or from MariaDB 12 on one of several words.
+/// A condition that is true if `read_only` is set. The variable is compared as text, because from MariaDB 12 on it is
+/// one of several words instead of a number.
 const READ_ONLY_IS_SET: &str = "CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')";
 
-/// Pushes whether the server refuses writes. A MariaDB without InnoDB refuses the form that `assumes_innodb`; the other
-/// one is slower there.
+/// Pushes an expression that is 1 if the server refuses writes.
+///
+/// With `assumes_innodb`, the expression reads `@@innodb_read_only` directly, which fails on a MariaDB without InnoDB.
+/// Without `assumes_innodb`, the expression works everywhere but is slower on MariaDB.
 pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, assumes_innodb: bool) {
     out.push_sql("CAST(");
     out.push_sql(READ_ONLY_IS_SET);
-    // An Aurora reader sets only `innodb_read_only`.
+    // Also check `innodb_read_only`, because an Aurora reader instance sets only that variable.
     out.push_sql(if assumes_innodb {
         " OR @@global.innodb_read_only"
     } else {
@@ -50,7 +53,8 @@ pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, 
     out.push_sql(" AS SIGNED)");
 }
 
-/// Unless it `CHECKS_INNODB`, it reads `innodb_read_only` only on MySQL, where that costs nothing.
+/// Queries whether the server is read-only. On MariaDB, `innodb_read_only` is checked only if `CHECKS_INNODB` is true.
+/// On MySQL it is always checked, because that costs nothing there.
 pub(crate) struct IsReadOnly<const CHECKS_INNODB: bool>;
 
 impl<DB: NamedLockBackend, const CHECKS_INNODB: bool> QueryFragment<DB> for IsReadOnly<CHECKS_INNODB> {
@@ -84,20 +88,23 @@ where
     }
 }
 
-/// Kills the session that sends it.
+/// Kills the session that sends this statement.
 ///
-/// Prepared, because as text it would count for the account's `MAX_QUERIES_PER_HOUR`, and might be refused.
+/// The statement is prepared, because as text it would count towards the account's `MAX_QUERIES_PER_HOUR` and might be
+/// refused.
 pub(crate) struct KillOwn;
 
-/// The session's id is that of the holder of a lock that no other session uses. `CONNECTION_ID()` may be that of an
-/// innocent session: it is the `pseudo_thread_id`, which anybody may set.
+/// Returns the SQL with which a session kills itself.
+///
+/// The SQL finds the session's id by acquiring a lock with a unique name and reading the lock's holder.
+/// `CONNECTION_ID()` could name an unrelated session, because it returns `pseudo_thread_id`, which anybody may set.
 pub(crate) fn kill_own() -> String {
     let name = LockName::unused("kill");
     format!("KILL IF(GET_LOCK('{name}', 0), IS_USED_LOCK('{name}'), 0)")
 }
 
-/// For a session that can't be killed: a Galera node without a majority refuses `KILL` of the own session with error
-/// 1047, but not this.
+/// Sets `wait_timeout` to one second, so that the server soon ends a session that can't kill itself. A Galera node
+/// without a majority refuses such a `KILL` with error 1047, but accepts this statement.
 pub(crate) struct ExpireOwn;
 
 pub(crate) struct Kill(pub(crate) ConnectionId);
@@ -128,8 +135,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for Kill {
 
 not_cached!(KillOwn, ExpireOwn, Kill);
 
-/// As text, around the `KILL` of another session, for a Galera node without a majority. Other servers don't know the
-/// variable.
+/// The statements to send as text before and after the `KILL` of another session, so that a Galera node without a
+/// majority accepts the `KILL`. Servers without Galera don't know this variable.
 pub(crate) const ALLOW_KILL_WITHOUT_MAJORITY: [&str; 2] =
     ["SET SESSION wsrep_dirty_reads = ON", "SET SESSION wsrep_dirty_reads = DEFAULT"];
 
@@ -137,10 +144,11 @@ pub(crate) const ALLOW_KILL_WITHOUT_MAJORITY: [&str; 2] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timeouts {
     pub(crate) session: u64,
-    /// Between two statements.
+    /// `wait_timeout`, which limits the time between two statements.
     pub(crate) wait: u64,
-    /// In the middle of a statement, or of a response.
+    /// `net_read_timeout`, which limits a stall while the server reads a statement.
     pub(crate) read: u64,
+    /// `net_write_timeout`, which limits a stall while the server writes a response.
     pub(crate) write: u64,
 }
 
@@ -153,7 +161,7 @@ impl Timeouts {
 
 pub(crate) struct ReadTimeouts;
 
-/// Sets the timeouts, if this is still the session that they belong to.
+/// Sets the session's timeouts. Has no effect unless `CONNECTION_ID()` equals [`Timeouts::session`].
 #[derive(Clone, Copy)]
 pub(crate) struct SetTimeouts(pub(crate) Timeouts);
 
@@ -172,7 +180,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for SetTimeouts {
             [("wait_timeout", wait), (", net_read_timeout", read), (", net_write_timeout", write)]
         {
             out.push_sql(variable);
-            // MySQL takes a bare parameter inside IF for a string, and that for no timeout.
+            // The cast is needed because MySQL treats a bare parameter inside `IF` as a string, and does not accept a
+            // string as a timeout.
             out.push_sql(" = IF(CONNECTION_ID() = ");
             DB::bind::<Unsigned<BigInt>, _>(&mut out, session)?;
             out.push_sql(", CAST(");
@@ -200,27 +209,30 @@ impl Statement for ReadTimeouts {
     }
 }
 
-/// What was found and removed.
+/// The response to [`ReleaseAllLocks`], which describes what was left in the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leftovers {
     pub(crate) session: ConnectionId,
-    /// A lock that was acquired twice counts twice.
+    /// The number of locks that were released. A lock that was acquired twice counts twice.
     pub(crate) locks: u64,
-    /// `None` if the server has no variable for it.
+    /// Whether the session is inside a transaction. This is `None` on MySQL, which has no `@@in_transaction` variable.
     pub(crate) in_transaction: Option<bool>,
 }
 
 /// Releases every named lock of the session.
 ///
-/// The last column is 0 on MySQL; on MariaDB 1, and 2 inside a transaction.
+/// The last column is always 0 on MySQL. On MariaDB, it is 1 outside a transaction and 2 inside one.
 pub(crate) struct ReleaseAllLocks;
 
-/// Only for MySQL, and without effect: it chooses for the next transaction the level that this would have anyway. But
-/// inside a transaction it is refused, with error 1568 (MySQL manual, "SET TRANSACTION Statement").
+/// Detects an open transaction on MySQL, by failing with error 1568 inside one (MySQL manual, "SET TRANSACTION
+/// Statement").
+///
+/// Outside a transaction, the statement has no effect. It sets the isolation level of the next transaction to the
+/// session's level, which that transaction would use anyway.
 #[derive(Clone, Copy)]
 pub(crate) struct FailInTransaction;
 
-/// The error number with which it is refused.
+/// The error number with which [`FailInTransaction`] fails inside a transaction.
 pub(crate) const IN_TRANSACTION: i32 = 1568;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for ReleaseAllLocks {
@@ -253,28 +265,31 @@ impl Statement for ReleaseAllLocks {
     }
 }
 
-/// As text: what Diesel's own roll-back sends.
+/// The statement that Diesel itself uses to roll back. It is sent as text.
 pub(crate) const ROLLBACK: &str = "ROLLBACK";
 
-/// To be sent right after the failure, as text (not preparable on MySQL), and one by one: of a batch of two that
-/// `KILL QUERY` interrupts in between, the server has announced a second result that never comes. Without a condition,
-/// the second leaves its variable as it was.
+/// Two statements that store the number of errors and the first error's code in session variables. The count is needed
+/// because the second statement leaves its variable unchanged if there was no error.
 ///
-/// Not to be sent twice: a statement that fails leaves its own number instead.
+/// Send these statements right after the failure. MySQL can't prepare them, so send them as text. Don't combine them in
+/// one batch: if `KILL QUERY` interrupts the batch between the statements, the client waits for a second result that
+/// the server has announced but never sends.
+///
+/// Don't retry these statements. If one of them fails, its own error replaces the error that we want to read.
 pub(crate) const GET_DIAGNOSTICS: [&str; 2] = [
     "GET DIAGNOSTICS @diesel_named_lock_errors = NUMBER",
     "GET DIAGNOSTICS CONDITION 1 @diesel_named_lock_error = MYSQL_ERRNO",
 ];
 
-/// In place of a number: the session keeps no record of errors (`max_error_count = 0`).
+/// The value that replaces the error number if the session keeps no record of errors (`max_error_count = 0`).
 pub(crate) const NOT_RECORDED: i32 = 0;
 
-/// Reads what they have left.
+/// Reads the error number that [`GET_DIAGNOSTICS`] stored in a session variable.
 pub(crate) struct ErrorNumber;
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for ErrorNumber {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // Without `CAST`, a variable that was never set makes this a text on MariaDB.
+        // Without the `CAST`, MariaDB returns text if one of the variables was never set.
         out.push_sql("CAST(IF(@diesel_named_lock_errors > 0 AND @@max_error_count > 0, @diesel_named_lock_error, ");
         out.push_sql(&format!("{NOT_RECORDED}) AS SIGNED)"));
         Ok(())

@@ -1,4 +1,4 @@
-//! Several locks in one statement: acquiring those that are free, and releasing.
+//! The statements that acquire and release a batch of locks.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
@@ -14,16 +14,19 @@ use super::{
 };
 use crate::{name::LockName, session::ConnectionId};
 
-/// How many locks one statement acquires or releases, at most.
+/// The maximum number of locks that one statement acquires or releases.
 pub(crate) const MAX_BATCH: usize = 10;
 
-/// Acquires the locks in their order, up to the first that is not free. Never waits.
+/// Acquires the locks in order, and stops at the first lock that is not free. Never waits.
 ///
-/// A lock that is not free is not requested: one that this session holds is not counted up. `ELT` keeps the NULL of a
-/// `GET_LOCK`. `IF` and `ELT` evaluate only the branch that they choose, while the operands of `AND` are evaluated in
-/// any order. `CASE f(?) WHEN …` is no alternative, because MySQL 5.7 binds that parameter last.
+/// `GET_LOCK` is called only for a free lock, so the count of a lock that this session already holds does not increase.
 ///
-/// There are always `MAX_BATCH` attempts. Those beyond the names repeat the last one, which is not free then.
+/// The attempts are nested in `IF` and `ELT`, which evaluate only the branch that they choose. `ELT` also passes on a
+/// NULL from `GET_LOCK`. We can't use `AND`, whose operands are evaluated in any order, or `CASE f(?) WHEN …`, because
+/// MySQL 5.7 binds that parameter last.
+///
+/// The statement always contains `MAX_BATCH` attempts. If there are fewer names, the extra attempts repeat the last
+/// name, and have no effect because that lock is no longer free.
 pub(crate) struct GetLocks<'a> {
     pub(crate) names: &'a [LockName],
 }
@@ -38,7 +41,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for GetLocks<'_> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
         for index in 0..MAX_BATCH {
             if index == 1 {
-                // Under a pseudo id, the first lock is one too many.
+                // Stop after the first lock if the session has set `pseudo_thread_id`, because that grant must be
+                // undone.
                 out.push_sql("IF(IS_USED_LOCK(");
                 push_name(&mut out, self.name(0))?;
                 out.push_sql(") = CONNECTION_ID(), ");
@@ -64,7 +68,8 @@ cached!(GetLocks<'_> => GetLocks<'static>);
 
 impl Statement for GetLocks<'_> {
     type Row = (Option<i64>, Option<u64>);
-    /// How many of the locks the response is about, from the first on. `Busy` is none: the first one is not free.
+    /// A count and a response, which applies to the first `count` locks. `Busy` has a count of 0, and means that the
+    /// first lock is not free.
     type Response = (usize, acquire::Response);
 
     fn read(&self, (count, session): Self::Row) -> Self::Response {
@@ -80,9 +85,10 @@ impl Statement for GetLocks<'_> {
     }
 }
 
-/// Releases locks, each once, the last one first, and only in the session that acquired them.
+/// Releases each lock once, in reverse order, provided that the statement runs in the session that acquired the locks.
 ///
-/// The first result has a bit for each that was held, the second for each that is held still.
+/// Both columns of the result are bit sets with one bit per lock. The first column shows which locks were held before
+/// the statement, and the second shows which are still held.
 pub(crate) struct ReleaseLocks<'a> {
     pub(crate) names: &'a [LockName],
     pub(crate) session: u64,
@@ -91,7 +97,8 @@ pub(crate) struct ReleaseLocks<'a> {
 const OTHER_SESSION: i64 = -1;
 
 impl ReleaseLocks<'_> {
-    /// A sum: `column` of each lock, that of the last one in the lowest bit.
+    /// Pushes an expression that packs one bit per lock into a number, with the last lock in the lowest bit. The SQL
+    /// for each bit is the lock's name between the two strings of `column`.
     fn push_bits<'b, DB: NamedLockBackend>(
         &'b self,
         out: &mut AstPass<'_, 'b, DB>,
@@ -123,7 +130,7 @@ impl Query for ReleaseLocks<'_> {
     type SqlType = (Nullable<BigInt>, BigInt);
 }
 
-/// Cached by its text, which differs with the number of names.
+/// The SQL depends on the number of names, so Diesel caches this statement by its text instead of by its type.
 impl QueryId for ReleaseLocks<'_> {
     type QueryId = ();
     const HAS_STATIC_QUERY_ID: bool = false;
@@ -131,7 +138,7 @@ impl QueryId for ReleaseLocks<'_> {
 
 impl Statement for ReleaseLocks<'_> {
     type Row = (Option<i64>, i64);
-    /// That for each of the locks, the last one first.
+    /// The response for each lock, in reverse order of the names.
     type Response = Vec<release::Response>;
 
     fn read(&self, (released, held): Self::Row) -> Self::Response {

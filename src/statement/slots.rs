@@ -1,8 +1,9 @@
-//! Slots behind a turnstile: passing it, and acquiring the first slot that is free.
+//! The statements that acquire the turnstile and the first free slot of a set of permits. `section::slots` describes
+//! the protocol and its terms.
 //!
-//! `CASE` evaluates its conditions in their order, and no branch but its own. So the slots are tried in the turn only,
-//! and the turnstile is released once, by the branch that has acquired the last slot. `ELT` is used as in
-//! [`GetLocks`](super::several::GetLocks).
+//! The statements rely on `CASE` evaluating its conditions in order, and evaluating only the branch that it chooses.
+//! This ensures that the slots are tried only while the turnstile is held, and that the turnstile is released once, by
+//! the branch that acquires the last wanted slot. `ELT` is used as in [`GetLocks`](super::several::GetLocks).
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment},
@@ -16,23 +17,24 @@ use crate::{
     session::ConnectionId,
 };
 
-/// The server's response.
+/// The server's response to a request for a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// The session holds this slot now, and did not before. 0 is the first slot. If it is the last one, the turnstile
-    /// was released.
+    /// The session has newly acquired the slot with this index, counted from 0. If the section needs no further slot,
+    /// the turnstile was released.
     Slot(usize),
-    /// The session holds this slot now, but did not hold the turnstile that it should have released.
+    /// The session has acquired the slot with this index. It then tried to release the turnstile, but did not hold it.
     SlotWithoutTurnstile(usize),
     /// No slot is free. The session holds the turnstile.
     Full,
     /// Another session holds the turnstile. Nothing was acquired.
     Busy,
-    /// The session already held one of the locks. Nothing was added.
+    /// The session already held the turnstile or one of the slots, so nothing was acquired.
     HeldBefore,
-    /// The session holds the turnstile now, unless it held it before: its `pseudo_thread_id` is set.
+    /// The session has acquired the turnstile, but may also have held it before. The statement can't tell, because the
+    /// session has set `pseudo_thread_id`.
     UnderPseudoId,
-    /// **Anything may be held.**
+    /// The result was NULL or unexpected. **The session may hold any of the locks.**
     Unclear,
 }
 
@@ -40,14 +42,15 @@ const HELD_BEFORE: i64 = -1;
 const BUSY: i64 = -2;
 const UNDER_PSEUDO_ID: i64 = -3;
 
-/// More than there are attempts. Multiplies the number of the attempt.
+/// The factor by which a statement multiplies the number of the successful attempt if it could not release the
+/// turnstile. The factor exceeds the number of attempts, so the result is unambiguous.
 const WITHOUT_TURNSTILE: i64 = 1000;
 
-/// In milliseconds: no limit to a statement that does not wait for long. The session's own `max_execution_time` may be
-/// shorter.
+/// An execution time limit, in milliseconds, that is far longer than these statements need. Its purpose is to override
+/// the session's `max_execution_time`, which may be shorter.
 const TIME_LIMIT: u32 = 60_000;
 
-/// `slot` returns the slot of an attempt, of which the first is 0.
+/// Decodes the result of a statement. `slot` maps the index of an attempt, counted from 0, to the slot that it tried.
 fn read(response: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Response {
     let slot = |number: i64| usize::try_from(number - 1).ok().and_then(&slot);
     match response {
@@ -61,7 +64,8 @@ fn read(response: Option<i64>, slot: impl Fn(usize) -> Option<usize>) -> Respons
     }
 }
 
-/// The number of the attempt that has just acquired its slot. If it is the last slot, the turnstile is released.
+/// Pushes the result for an attempt that has acquired its slot, which is the attempt's number counted from 1. If
+/// `is_last` is set, the expression also releases the turnstile.
 fn push_acquired<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     turnstile: &'b LockName,
@@ -77,7 +81,7 @@ fn push_acquired<'b, DB: NamedLockBackend>(
     Ok(())
 }
 
-/// The rest of a `CASE`: each of the slots, without waiting.
+/// Pushes the remaining branches and the end of a `CASE`. Each branch tries to acquire one slot without waiting.
 fn push_attempts<'b, DB: NamedLockBackend>(
     out: &mut AstPass<'_, 'b, DB>,
     slots: &'b Slots,
@@ -94,12 +98,13 @@ fn push_attempts<'b, DB: NamedLockBackend>(
     Ok(())
 }
 
-/// Passes the turnstile and acquires a slot, if both are free. Never waits.
+/// Acquires the turnstile and then a slot, if they are free. Never waits.
 ///
-/// If the slot is the last one that is wanted, the turnstile is released. Otherwise it is held.
+/// `IS_LAST` means that the section needs only one slot. In that case, the turnstile is released once a slot is
+/// acquired. Otherwise the session keeps the turnstile.
 ///
-/// There are always `SIZE` attempts, so that the statement has a static id (see `driver::close`). Those beyond the
-/// slots repeat the last one, which is not free then.
+/// The statement always contains `SIZE` attempts, so that it has a static query id, which `driver::close` needs. If
+/// there are fewer slots, the extra attempts repeat the last slot, which was just found to be busy.
 pub(crate) struct Enter<'a, const SIZE: usize, const IS_LAST: bool>(pub(crate) &'a Slots);
 
 /// The response to [`Enter`].
@@ -108,7 +113,8 @@ pub(crate) struct Entered {
     pub(crate) response: Response,
     /// The value of `CONNECTION_ID()`.
     pub(crate) session: ConnectionId,
-    /// The session that holds a slot which there should not be.
+    /// The holder of the slot after the last one. Only a program that is configured with more permits acquires that
+    /// slot.
     pub(crate) beyond: Option<ConnectionId>,
 }
 
@@ -158,16 +164,18 @@ impl<const SIZE: usize, const IS_LAST: bool> Statement for Enter<'_, SIZE, IS_LA
     }
 }
 
-/// Pauses, and then acquires the first slot that is free. For the session that holds the turnstile.
+/// Pauses, and then acquires the first free slot. Only the session that holds the turnstile may send this statement.
 ///
-/// MariaDB pauses by waiting for one of the slots, so it wakes up at once if that becomes free. Also, a `SLEEP` there
-/// may survive a `KILL` by two seconds. MySQL waits for whole seconds only, so it sleeps.
+/// On MariaDB, the pause is a wait for one of the slots, so it ends at once if that slot becomes free. `SLEEP` is also
+/// a poor choice there, because it may outlast a `KILL` by two seconds. MySQL can wait for a lock only in whole
+/// seconds, so it uses `SLEEP`.
 pub(crate) struct TakeSlot<'a> {
     pub(crate) slots: &'a Slots,
-    /// Those that this session does not hold. The first one is waited for.
+    /// The indexes of the slots that this session does not hold yet. MariaDB waits for the first of these slots.
     pub(crate) candidates: &'a [usize],
-    /// In seconds.
+    /// The length of the pause, in seconds.
     pub(crate) pause: f64,
+    /// Whether the section needs only one more slot, so that the turnstile is released when a slot is acquired.
     pub(crate) is_last: bool,
 }
 
@@ -205,10 +213,10 @@ impl Statement for TakeSlot<'_> {
     }
 }
 
-/// Finds the first of these locks that the session holds.
+/// Finds the first lock in `names` that the session holds.
 pub(crate) struct FirstHeld<'a> {
     pub(crate) names: &'a [LockName],
-    /// The id by which other sessions see this one.
+    /// The session's real id, as `IS_USED_LOCK` returns it.
     pub(crate) session: u64,
 }
 
@@ -246,7 +254,10 @@ impl Statement for FirstHeld<'_> {
     }
 }
 
-/// Checks whether any of the slots is free, and no writer is seen to wait for it: see [`Slots::all_names`].
+/// Checks whether any slot is free.
+///
+/// For a shared lock, the result is also `false` if one session holds both the turnstile and the last slot. That
+/// indicates a writer that is waiting for the other slots (see [`Slots::all_names`]).
 pub(crate) struct IsAnyFree<'a>(pub(crate) &'a Slots);
 
 impl<DB: NamedLockBackend> QueryFragment<DB> for IsAnyFree<'_> {
@@ -282,7 +293,7 @@ impl Statement for IsAnyFree<'_> {
     }
 }
 
-/// Counts how many of these locks the session holds.
+/// Counts how many of the locks in `names` the session holds.
 pub(crate) struct CountHeld<'a> {
     pub(crate) names: &'a [LockName],
 }
@@ -306,7 +317,7 @@ impl Query for CountHeld<'_> {
 
 impl Statement for CountHeld<'_> {
     type Row = (i64, u64);
-    /// Their number, and the value of `CONNECTION_ID()`.
+    /// The number of locks that the session holds, and the value of `CONNECTION_ID()`.
     type Response = (usize, ConnectionId);
 
     fn read(&self, (count, session): Self::Row) -> Self::Response {
@@ -314,6 +325,6 @@ impl Statement for CountHeld<'_> {
     }
 }
 
-// Cached by their texts, which differ with the number of names, and with whether it is the last slot. `FirstHeld` is
-// rare.
+// The SQL of these statements depends on the number of names, and for `TakeSlot` on `is_last`, so Diesel caches them by
+// their text. `FirstHeld` is not cached at all, because it is rarely used.
 not_cached!(TakeSlot<'_>, FirstHeld<'_>, IsAnyFree<'_>, CountHeld<'_>);

@@ -1,14 +1,15 @@
-//! The public traits that say which async connections support named locks.
+//! The public traits for async connections that support named locks.
 
 use diesel::mysql::Mysql;
 use diesel_async::AsyncConnection;
 
 use crate::statement::backend::NamedLockBackend;
 
-/// A connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a manager of your own.
+/// A `diesel-async` connection to MySQL or MariaDB, whether standalone, pooled by bb8 or deadpool, or from your own
+/// connection manager.
 ///
-/// Implemented for every such connection. There is nothing to implement by hand. Use it as the bound of functions that
-/// accept any of them:
+/// This trait is implemented automatically for every such connection. Use it as the bound of a function that accepts
+/// any of them:
 ///
 /// ```
 /// use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::statement::backend::NamedLockBackend;
 /// }
 /// ```
 ///
-/// It implies the backend `Mysql`, so such a function can send its own queries. For `AsyncMariadbConnection`, write
-/// `NamedLockConnection<Mariadb>`, and for both, [`AnyConnection`].
+/// By default, the bound implies the `Mysql` backend, so the function can also send its own queries. For
+/// `AsyncMariadbConnection`, write `NamedLockConnection<Mariadb>`. To accept both backends, use [`AnyConnection`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a connection of `diesel-async` that supports named locks",
     note = "pass a connection from `pool.get().await?`, not the pool itself",
@@ -32,9 +33,10 @@ pub trait NamedLockConnection<DB: NamedLockBackend = Mysql>: AsyncConnection<Bac
 
 impl<C: AnyConnection> NamedLockConnection<C::Backend> for C {}
 
-/// A [`NamedLockConnection`] of any supported backend: `Mysql`, or with the feature `mariadb` also `Mariadb`.
+/// A [`NamedLockConnection`] with any supported backend. `Mysql` is always supported, and `Mariadb` needs the `mariadb`
+/// feature.
 ///
-/// The functions of this crate take it. There is nothing to implement.
+/// The functions of this crate use this trait as their bound. It is implemented automatically.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a connection of `diesel-async` that supports named locks",
     note = "pass a connection from `pool.get().await?`, not the pool itself",

@@ -1,4 +1,4 @@
-//! Diesel's inner state of an async connection.
+//! Reads and changes Diesel's internal transaction state of an async connection.
 
 use std::mem;
 
@@ -14,7 +14,8 @@ use crate::driver::connection::nonblocking::AnyConnection;
 ///
 /// # Errors
 ///
-/// `BrokenTransactionManager` if Diesel no longer knows.
+/// Returns `BrokenTransactionManager` if Diesel no longer knows the depth, because the connection is marked as broken
+/// or a transaction statement was cancelled.
 pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
     if was_cancelled(conn) {
         return Err(Error::BrokenTransactionManager);
@@ -25,14 +26,15 @@ pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
 pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
-    // Diesel calls a connection with an open transaction "not broken" only in this case.
+    // Diesel reports a connection with an open transaction as broken, unless that transaction is a test transaction.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-/// Whether a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response. In debug builds, Diesel's next one would
-/// panic.
+/// Returns whether the future of a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response arrived. In debug
+/// builds, Diesel would then panic on the next such statement.
 fn was_cancelled<C: AnyConnection>(conn: &mut C) -> bool {
-    // Without an open transaction or an error, Diesel calls a connection broken only for this.
+    // Diesel also reports a connection as broken for an open transaction or an error state. Reset the status
+    // temporarily, so that a cancelled statement is the only possible cause.
     let status = mem::take(status(conn));
     let was_cancelled = C::TransactionManager::is_broken_transaction_manager(conn);
     *self::status(conn) = status;
@@ -48,12 +50,13 @@ pub(crate) fn set_no_transaction<C: AnyConnection>(conn: &mut C) {
     *status(conn) = TransactionManagerStatus::default();
 }
 
-/// Makes a pool close this connection, and this crate refuse it. No I/O, and no statement can undo it.
+/// Marks the connection as broken, so that a pool closes it and this crate refuses to use it. This does no I/O, and no
+/// later statement can undo it.
 pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
     status(conn).set_in_error();
 }
 
-/// Removes the application's hooks from the connection, because one of them panics.
+/// Removes the application's instrumentation hook from the connection. Call this after the hook has panicked.
 pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }

@@ -1,4 +1,4 @@
-//! The correct response to each statement of a section, and the wrong ones that the tests also try.
+//! Defines the correct response to each statement of a section, and the forged responses that the tests also try.
 
 mod slots;
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// In seconds: the default of both servers.
+/// The default `wait_timeout` of MySQL and MariaDB, in seconds.
 pub(crate) const WAIT_TIMEOUT: u64 = 28_800;
 
 fn get_lock(server: &mut Server, name: &LockName) -> acquire::Response {
@@ -41,7 +41,7 @@ fn get_lock_for(server: &mut Server, session: ConnectionId, name: &LockName) -> 
     }
 }
 
-/// A proxy sends the statement to one session.
+/// Acquires a batch of locks. A proxy can't split a statement, so the whole batch goes to one session.
 fn get_locks(server: &mut Server, names: &[LockName]) -> (usize, acquire::Response) {
     let is_proxied = names.iter().any(|name| server.proxied == Some(name.as_str()));
     let session = if is_proxied { SECOND } else { OWN };
@@ -52,7 +52,7 @@ fn get_locks(server: &mut Server, names: &[LockName]) -> (usize, acquire::Respon
     }
 }
 
-/// For some of the locks, for all, for none, and unclear.
+/// Returns the forged responses for a batch: grants of one lock and of all locks, a busy lock, and an unclear result.
 fn several_responses(names: usize) -> Vec<(usize, acquire::Response)> {
     use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, Unclear};
     let some = [Granted(OWN), Granted(OTHER)].into_iter().flat_map(|response| [(1, response), (names, response)]);
@@ -68,7 +68,8 @@ const ACQUIRE: [acquire::Response; 6] = [
     acquire::Response::Unclear,
 ];
 
-/// For each statement: what a correct server does, the wrong responses, and what the trace records.
+/// Implements [`Scripted`] for each statement from three expressions: the correct response, the forged responses, and
+/// the exchanges to record.
 macro_rules! scripted {
     ($($statement:ty: ($self:ident, $server:ident, $response:ident) => $respond:expr, $forged_responses:expr, $exchange:expr;)*) => {$(
         impl Scripted for $statement {
@@ -109,7 +110,7 @@ scripted! {
             LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
         ownerships(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
-    // No decision of a section hangs on more of these than whether they get a response.
+    // The remaining statements need few forged responses, because a section mostly depends on whether they succeed.
     WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Exchange::WhoAmI(response.copied())];
     ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
         [Exchange::Other];
@@ -140,7 +141,8 @@ fn release_locks(server: &mut Server, release: &ReleaseLocks<'_>) -> Vec<release
     release.names.iter().rev().map(|name| release_for(server, release.session, name)).collect()
 }
 
-/// Returns responses that are equal for all locks, or differ only for the first or the last.
+/// Returns the forged responses for the release of a batch. Each one is either the same for all locks, or differs only
+/// for the first or the last lock.
 fn several_releases(names: usize) -> Vec<Vec<release::Response>> {
     use release::Response::{HeldAgain, NotHeld, OtherSession, Released};
     let mixed = [NotHeld, HeldAgain].into_iter().flat_map(|other| [0, names - 1].map(|at| (at, other)));
@@ -177,7 +179,7 @@ fn release_for(server: &mut Server, session: u64, name: &LockName) -> release::R
 fn ownerships() -> Vec<LockOwnership> {
     let ids = [OWN, OTHER];
     let holders = [None, Some(OWN), Some(OTHER)];
-    // An open transaction that a server denies can't be found.
+    // Never forge "no transaction", because a section can't detect an open transaction that the server denies.
     let of = |own_session| holders.map(|holder| LockOwnership { own_session, holder, in_transaction: Some(true) });
     ids.into_iter().flat_map(of).collect()
 }

@@ -1,5 +1,5 @@
-//! A driver that plays responses in place of a server, and enumerates them all. It proves the protocol, not the
-//! servers.
+//! A fake driver that responds in place of a server, and enumerates all sequences of responses. It tests our protocol,
+//! and says nothing about the behaviour of real servers.
 
 use std::{any::Any, collections::HashMap, panic::resume_unwind, time::Duration};
 
@@ -22,41 +22,42 @@ use crate::{
 
 pub(crate) const OWN: ConnectionId = ConnectionId::new(7);
 pub(crate) const OTHER: ConnectionId = ConnectionId::new(9);
-/// The session of a proxy that sends some statements over a connection of its own.
+/// A second session, to which a proxy sends some of the connection's statements.
 pub(crate) const SECOND: ConnectionId = ConnectionId::new(11);
 
 const UNSUPPORTED: &str = "only the statements of sections are played";
 
-/// A statement of a section that can be played. Its responses have the statement's type.
+/// A statement that the fake driver can respond to. The boxed values have the statement's `Response` type.
 pub(crate) trait Scripted {
-    /// The response of a correct server.
+    /// Applies the statement to the model, and returns the response of a correct server.
     fn respond(&self, _: &mut Server) -> Box<dyn Any> {
         unreachable!("{UNSUPPORTED}")
     }
 
-    /// All responses of the type, also impossible ones.
+    /// Returns the responses to try in place of the correct one, including some that no real server would send.
     fn forged_responses(&self) -> Vec<Box<dyn Any>> {
         unreachable!("{UNSUPPORTED}")
     }
 
+    /// Returns the records of this statement and its response. The response is `None` if the statement failed.
     fn exchanges(&self, _: Option<&dyn Any>) -> Vec<Exchange> {
         unreachable!("{UNSUPPORTED}")
     }
 }
 
-/// A model of a server, as far as sections need it.
+/// A model of the parts of a server's state that matter to sections.
 #[derive(Default)]
 pub(crate) struct Server {
-    /// The holder of each lock, and how often it holds it.
+    /// The holder of each lock, and how many times the holder has acquired that lock.
     pub(crate) holders: HashMap<String, (ConnectionId, u32)>,
     pub(crate) is_own_session_gone: bool,
-    /// Whether the own session is in a transaction of which Diesel knows nothing.
+    /// Whether the session under test is in a transaction that Diesel does not know about.
     pub(crate) in_transaction: bool,
-    /// How long the own session may be idle, if it was set.
+    /// The `wait_timeout` of the session under test, if a statement has set it.
     pub(crate) wait_timeout: Option<u64>,
-    /// The lock that a proxy asks for in its second session.
+    /// The lock whose request a proxy sends to its second session.
     pub(crate) proxied: Option<&'static str>,
-    /// Whether others release a lock as soon as this session was told that they hold it.
+    /// Whether another session releases its lock as soon as the session under test has found that lock busy.
     pub(crate) others_release_at_once: bool,
     /// Whether this account may not kill other sessions.
     pub(crate) refuses_kills: bool,
@@ -69,11 +70,11 @@ impl Server {
     }
 }
 
-/// A statement that was sent, and its response. `None` is an error.
+/// A record of a statement that was sent, and of its response. A response of `None` means that the statement failed.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Exchange {
     GetLock(String, Option<crate::statement::acquire::Response>),
-    /// Several at once, and about how many of them the response is.
+    /// A request for a batch of locks. The number in the response says how many of the locks the response applies to.
     GetLocks(Vec<String>, Option<(usize, crate::statement::acquire::Response)>),
     WhoHolds(String, Option<crate::statement::holder::LockOwnership>),
     Release(String, Option<crate::statement::release::Response>),
@@ -86,17 +87,17 @@ pub(crate) enum Exchange {
     Other,
 }
 
-/// The possible outcomes of a statement, besides the correct response.
+/// The faults that may replace the correct response to a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Faults {
-    /// Any response, an error, the end of the connection, or a panic of a hook.
+    /// A forged response, an error, a lost connection, or a panic in an instrumentation hook.
     Anything,
-    /// `KILL QUERY` interrupts it, before or after its effect; once in a run, it interrupts as many statements in a
-    /// row.
+    /// `KILL QUERY` interrupts a statement before or after it takes effect. At most once per run, a burst of kills
+    /// interrupts `in_a_row` consecutive statements.
     Interrupts { in_a_row: u32 },
 }
 
-/// A connection to a script.
+/// The connection of [`FakeDriver`]. It holds the model server, and records the statements of one run.
 pub(crate) struct FakeConnection {
     faults: Faults,
     choices: Choices,
@@ -118,7 +119,10 @@ enum Effect {
     InterruptedAfter,
 }
 
-/// Calls `run` for every sequence of choices, of which the first `limit` vary. Returns the number of sequences.
+/// Calls `run` once for every sequence of `faults`, and returns the number of sequences.
+///
+/// Only the first `limit` statements can get a new fault. A statement that fails because of an earlier fault does not
+/// count towards `limit`.
 pub(crate) fn explore(faults: Faults, limit: usize, mut run: impl FnMut(&mut FakeConnection)) -> usize {
     let mut choices = Choices { path: Vec::new(), at: 0, limit, has_diverged: false };
     let mut count = 0;
@@ -146,12 +150,14 @@ pub(crate) fn explore(faults: Faults, limit: usize, mut run: impl FnMut(&mut Fak
     }
 }
 
+/// The state of a depth-first search over all sequences of choices. Each run replays `path` and then extends it.
 struct Choices {
-    /// The choices, and the number of alternatives of each.
+    /// For each choice so far, the index of the chosen option and the number of options.
     path: Vec<(usize, usize)>,
     at: usize,
     limit: usize,
-    /// It is checked afterwards, because the section would catch a panic.
+    /// Whether a replay reached a choice with a different number of options than before. `explore` checks this flag
+    /// after the run, because the section would catch an immediate panic.
     has_diverged: bool,
 }
 
@@ -172,6 +178,7 @@ impl Choices {
         self.path[self.at - 1].0
     }
 
+    /// Moves on to the next sequence. Returns `false` if all sequences have been tried.
     fn advance(&mut self) -> bool {
         self.at = 0;
         while let Some((chosen, options)) = self.path.pop() {
@@ -185,13 +192,13 @@ impl Choices {
 }
 
 impl FakeConnection {
-    /// A choice that does not count among those that vary.
+    /// Picks one of `options`, so that `explore` tries each of them. This choice does not count towards the limit.
     pub(crate) fn choose<T: Copy>(&mut self, options: &[T]) -> T {
         self.choices.limit += 1;
         options[self.choices.choose(options.len())]
     }
 
-    /// Removes the application's hooks, so that none panics any more.
+    /// Simulates the removal of the application's instrumentation hook, after which no statement panics.
     pub(crate) fn remove_hooks(&mut self) {
         self.has_no_hooks = true;
     }
@@ -309,8 +316,8 @@ impl Driver<FakeConnection> for FakeDriver {
         if succeeded { Ok(()) } else { Err(interruption()) }
     }
 
-    /// Like Diesel's transaction manager: a savepoint that can't be rolled back is dropped, a transaction that can't be
-    /// rolled back puts the manager in error.
+    /// Imitates Diesel's transaction manager. A savepoint is forgotten even if its rollback fails, whereas a failed
+    /// rollback of the transaction marks the connection as broken.
     async fn roll_back_innermost(conn: &mut FakeConnection) -> QueryResult<()> {
         let succeeded = matches!(conn.next_effect(|| 0), Effect::Normal);
         conn.exchanges.push(Exchange::RollBack { succeeded });

@@ -1,4 +1,4 @@
-//! Scripted sequences of responses for slots behind a turnstile.
+//! Checks the invariants of a section for permits and shared locks, which consist of a turnstile and slots.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ fn assert_slots(conn: &FakeConnection, case: Case, work: Option<Work>, outcome: 
         conn.exchanges.iter().any(|exchange| matches!(exchange, Exchange::GetLock(..) | Exchange::GetLocks(..)));
     let is_enough = match case.slots {
         Some(Wanted::Some(wanted)) => confirmed >= wanted,
-        // The outer section has all slots, if the server says so.
+        // The section borrowed the turnstile from an outer section, which implies that the session holds all slots.
         _ if case.reentrant && !requested => is_confirmed(&&case.names[0]),
         _ => confirmed == case.names.len() - 1 && is_confirmed(&&case.names[0]),
     };
@@ -60,7 +60,8 @@ fn for_any_responses_no_slot_leaks_and_ok_implies_a_confirmed_release() {
     assert!(run_each(&CASES, Faults::Anything, |_| 4, assert_slots) > 80_000);
 }
 
-/// A section that does not wait tries more than once. The first response tells that it holds nothing.
+/// A section that does not wait tries a busy turnstile several times. The first response shows that the session held
+/// none of the locks, so an interruption of a later attempt is no reason to kill the session.
 #[test]
 fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_was_interrupted() {
     let case = Case { before: PriorHolder::BrieflyElsewhere, held: "f:permit#wait", timeout: NO_WAIT, ..PERMIT };
@@ -72,12 +73,14 @@ fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_wa
     assert!(run_each(&[case], Faults::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
 
-/// But for slots that were granted by a statement which then failed, if it is not known whose they are.
+/// The exception is a slot that was granted by a statement which then failed, if the slot might belong to an outer
+/// section.
 #[test]
 fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() {
     let check = |conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome| {
         assert_slots(conn, case, work, outcome);
-        // The first statement finds out what the session holds already.
+        // The first statement finds out which locks the session already holds. If it is interrupted, that stays
+        // unknown.
         let first = conn.exchanges.iter().find(|exchange| **exchange != Exchange::Other);
         let first_was_interrupted = matches!(first, Some(Exchange::GetLock(_, None)));
         let is_exclusive = case.slots == Some(Wanted::All);

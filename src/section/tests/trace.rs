@@ -1,4 +1,4 @@
-//! The statements and responses of a section, lock by lock, and what they prove.
+//! Analyses the statements and responses that were recorded during a section, for one lock at a time.
 
 use crate::{
     driver::test_doubles::script::{Exchange, OTHER, OWN},
@@ -6,7 +6,7 @@ use crate::{
     statement::{acquire, release},
 };
 
-/// The exchanges about one lock, in order.
+/// The recorded statements and responses of a section, in order, as they concern the lock `name`.
 pub(super) struct Trace<'a> {
     pub(super) name: &'a str,
     pub(super) exchanges: &'a [Exchange],
@@ -25,20 +25,21 @@ impl Trace<'_> {
         self.exchanges.iter().rev().find(|exchange| matches!(exchange, Exchange::Release(name, _) if name == self.name))
     }
 
-    /// The response, if the lock was requested.
+    /// Returns `None` if `exchange` did not request this lock, and `Some(None)` if the request failed. Otherwise,
+    /// returns the response for this lock.
     pub(super) fn acquire_response(&self, exchange: &Exchange) -> Option<Option<acquire::Response>> {
         match exchange {
             Exchange::GetLock(name, response) if name == self.name => Some(*response),
             Exchange::GetLocks(names, response) => {
                 let index = names.iter().position(|name| name == self.name)?;
-                // Those beyond the number were not requested.
+                // The statement stopped after `count` locks, so it did not request the remaining ones.
                 Some(response.map(|(count, response)| if index < count { response } else { acquire::Response::Busy }))
             }
             _ => None,
         }
     }
 
-    /// The session to which any lock was granted.
+    /// Returns the session to which `exchange` granted a lock, whichever lock that was.
     fn granted_to(exchange: &Exchange) -> Option<ConnectionId> {
         use acquire::Response::Granted;
         match exchange {
@@ -49,8 +50,10 @@ impl Trace<'_> {
         }
     }
 
-    /// Of locks that were requested together, without a clear response, or in another session than those before: the
-    /// first one. If that is not held, none is.
+    /// Returns the lock whose holder shows whether the request at index `at` has left this lock held.
+    ///
+    /// That is normally this lock itself. For a batch that got no clear response or was granted to a different session,
+    /// it is the first lock of the batch, because the rest can't have been granted without that one.
     fn deciding_lock(&self, at: usize) -> &str {
         let Exchange::GetLocks(names, response) = &self.exchanges[at] else { return self.name };
         let is_unclear = matches!(response, None | Some((_, acquire::Response::Unclear)));
@@ -59,8 +62,9 @@ impl Trace<'_> {
         if is_unclear || is_another { &names[0] } else { self.name }
     }
 
-    /// After the last statement that may have got the lock, the server has said that the session does not hold it to
-    /// which it was granted, or else this one.
+    /// Returns whether the server confirmed that the lock is no longer held, after the last statement that may have
+    /// acquired it. The confirmation must be about the session that got the grant, or about this session if no grant
+    /// was seen.
     pub(super) fn is_known_to_be_free(&self) -> bool {
         use acquire::Response::{Busy, Granted, GrantedUnderPseudoId, HeldBefore};
         let (mut free, mut holder, mut under_pseudo_id, mut granted_to) = (true, None, false, None);
@@ -86,7 +90,8 @@ impl Trace<'_> {
                     };
                 }
                 (None, exchange) if !self.concerns(exchange) => {}
-                // The session had held it before.
+                // The release undid this section's grant. The lock is still held only because the session held it
+                // before.
                 (None, Exchange::Release(_, Some(release::Response::HeldAgain))) if under_pseudo_id => free = true,
                 (None, Exchange::Release(_, Some(release::Response::Released | release::Response::NotHeld))) => {
                     free = true
@@ -108,12 +113,14 @@ impl Trace<'_> {
         self.exchanges.iter().filter_map(|exchange| self.acquire_response(exchange)).any(is_elsewhere)
     }
 
-    /// An outer section's: it was seen to be held by the querying session, before anything was requested.
+    /// Returns whether the lock belongs to an outer section, which means that the session was seen to hold it before
+    /// any request.
     pub(super) fn is_outer(&self) -> bool {
         let first = self.exchanges.iter().find(|exchange| self.concerns(exchange));
         matches!(first, Some(Exchange::WhoHolds(_, Some(ownership))) if ownership.is_own_session())
     }
 
+    /// Returns whether the responses prove that the session held the lock until the end of the section.
     pub(super) fn is_confirmed(&self) -> bool {
         use release::Response::{HeldAgain, NotHeld, Released};
         match self.last_release() {
@@ -123,7 +130,7 @@ impl Trace<'_> {
                 .iter()
                 .any(|exchange| matches!(exchange, Exchange::Release(name, Some(HeldAgain)) if name == self.name)),
             Some(_) => false,
-            // An outer section's, of the session that was seen to hold it at the beginning, and again at the end.
+            // A borrowed lock is never released. The same session must be its holder in the first and the last check.
             None => {
                 let mut checks = self.exchanges.iter().filter_map(|exchange| match exchange {
                     Exchange::WhoHolds(name, Some(ownership)) if name == self.name => Some(ownership),

@@ -1,4 +1,4 @@
-//! Slots behind a turnstile. What one statement does to several locks is noted lock by lock.
+//! Models the statements for permits. A statement that affects several locks is recorded as one exchange per lock.
 
 use super::{scripted, *};
 use crate::{
@@ -54,7 +54,7 @@ fn request_each(names: &[LockName], response: Option<acquire::Response>) -> Vec<
     names.iter().map(|name| Exchange::GetLock(name.to_string(), response)).collect()
 }
 
-/// Whatever the session holds afterwards, it did not hold before.
+/// Returns records which show that the session held none of `names` before the statement.
 fn none_held_before(names: &[LockName]) -> impl Iterator<Item = Exchange> + use<'_> {
     let free = Some(LockOwnership { own_session: OWN, holder: None, in_transaction: Some(false) });
     names.iter().map(move |name| Exchange::WhoHolds(name.to_string(), free))
@@ -95,7 +95,7 @@ fn exchanges_of_taking(query: &TakeSlot<'_>, response: Option<&(Response, Connec
     }
 }
 
-/// Those behind the first one are not known.
+/// Records the holders up to the first lock that the session holds. The response says nothing about later locks.
 fn exchanges_of_first_held(query: &FirstHeld<'_>, response: Option<&Option<usize>>) -> Vec<Exchange> {
     let own_session = ConnectionId::from(query.session);
     let known = response.map_or(0, |held| held.map_or(query.names.len(), |held| held + 1));
