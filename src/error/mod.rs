@@ -203,23 +203,33 @@ pub enum NamedLockError {
         source: Option<Diesel>,
     },
 
-    /// The wait for the lock was interrupted by `KILL QUERY`, or by a statement time limit of this session that is
-    /// shorter than the timeout. The closure has not run, and the section holds no lock.
+    /// The attempt to acquire the lock was interrupted, but the connection is still usable. The closure has not run,
+    /// and the section holds no lock.
     ///
-    /// The time limit is usually MariaDB's `max_statement_time`. When MySQL's `max_execution_time` ends a wait, the
-    /// section normally resumes waiting instead of failing. It still fails with this error in rare cases, for example
+    /// The usual cause is `KILL QUERY`, or a statement time limit of this session that is shorter than the timeout.
+    /// That time limit is typically MariaDB's `max_statement_time`. When MySQL's `max_execution_time` ends a wait,
+    /// the section normally resumes waiting. It fails with this error in rare cases, for example
     /// if `max_error_count = 0` prevents the crate from reading error numbers, or if the wait has lasted 49 days.
+    ///
+    /// This error is also returned in the following cases, although its message names only the usual causes:
+    ///
+    /// * A statement that applies the section's [idle limit](crate::NamedLock::idle_limit) failed for any reason, and
+    ///   the session still responds. The lock was not requested.
+    /// * Another statement of the attempt failed or returned an unexpected result, and the crate could not determine
+    ///   why. For example, a deadlock may be reported as this error if the crate can't read error numbers.
     #[error(
         "waiting for named lock `{name}` was interrupted after {waited:.3?}, by `KILL QUERY` or a statement time \
          limit (MariaDB's `max_statement_time`): try again"
     )]
     #[non_exhaustive]
     Interrupted {
-        /// The name of the lock that the section was waiting for.
+        /// The name of the lock that the section was acquiring, or of its first lock if the idle limit could not be
+        /// applied.
         name: LockName,
         /// How long the section had waited.
         waited: Duration,
-        /// The server's error. `None` if the server returned NULL instead of an error, as MariaDB does.
+        /// The server's error. `None` if the server returned an unexpected result instead of an error. For example,
+        /// MariaDB returns NULL for an interrupted wait.
         source: Option<Diesel>,
     },
 
@@ -257,7 +267,8 @@ pub enum NamedLockError {
     },
 
     /// The closure replaced the connection that held the lock with a different connection. If the original session
-    /// still held the lock, the crate tried to kill that session. The fields `ended` and `source` report the outcome.
+    /// still held the lock, the crate tried to kill that session, unless an outer section has yet to release the lock.
+    /// The fields `ended` and `source` report the outcome.
     #[error(
         "closure under named lock `{name}` replaced its connection: the lock was acquired on connection {expected}, but \
          this is connection {found}; {}; \

@@ -24,9 +24,9 @@ use crate::{
 /// program notices the loss only when its next statement fails, or when its section ends with
 /// [`NamedLockError::Lost`](crate::NamedLockError::Lost).
 ///
-/// This function looks up the holder, and then repeatedly checks that the session still holds the lock and sends
-/// `KILL`. When the function returns `Ok`, that session no longer holds the lock. Another session may have acquired the
-/// lock by then.
+/// This function looks up the holder, and sends `KILL` until that session no longer holds the lock. Before each `KILL`,
+/// it checks that the session is still the holder. When the function returns `Ok`, that session does not hold the lock,
+/// but another session may have acquired it.
 ///
 /// # What it does not promise
 ///
@@ -184,10 +184,11 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> Result<NamedLocks, Operato
 /// - Is `autocommit` off? Do sessions share a limited pool of server threads?
 /// - Which timeouts would cut a long section short?
 /// - Is there a proxy between the client and the server?
+/// - Does one of this crate's tables in the current database need an upgrade?
 ///
-/// The guide [servers and proxies](crate::docs::servers_and_proxies) explains these topics. This function runs about a
-/// dozen statements and changes nothing on the server. If your account lacks the privilege for a check, the report
-/// contains a finding with the necessary `GRANT`.
+/// The guide [servers and proxies](crate::docs::servers_and_proxies) explains most of these topics. This function runs
+/// about a dozen statements and changes nothing on the server. If your account may not see the replication status or
+/// the members of the server's group, the report contains a finding with the necessary `GRANT`.
 ///
 /// The command `named-lock doctor` (feature `cli`) prints this report.
 ///

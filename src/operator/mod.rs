@@ -3,8 +3,8 @@
 //!
 //! The equivalent functions for `diesel-async` connections are in `nonblocking::operator`.
 
-// `blocking` and `nonblocking` contain the public functions. They are thin wrappers around `protocol`, which implements
-// the operations once for any `Driver`.
+// `blocking` and `nonblocking` contain the public functions. Most of them are thin wrappers around `protocol`, which
+// implements the operations once for any `Driver`.
 //
 // To list locks, `sql::named_locks` queries one row per holder or waiter, and `protocol` collects the rows into the
 // types of `named_locks`. `families` then groups the locks that belong to the same permits or shared lock.

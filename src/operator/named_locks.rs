@@ -7,7 +7,7 @@ use crate::{name::folded, session::SessionInfo};
 /// The named locks of a server, as returned by [`named_locks`](super::named_locks()). Formatting the list with `{}`
 /// prints one line for each holder and each waiter.
 ///
-/// Permits and shared locks each consist of several named locks, which this list shows separately. Use
+/// Permits and shared locks each consist of several named locks, which the `locks` field lists separately. Use
 /// [`grouped`](Self::grouped) to combine them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]

@@ -107,7 +107,8 @@ pub fn holders<C: AnyConnection>(
 /// # Errors
 ///
 /// Returns [`OperatorError::ListUnavailable`] if the server can't list its locks, and [`OperatorError::Denied`] if your
-/// account may not see all locks. The function never hides these problems by returning an empty list.
+/// account may not see all locks. Returns [`OperatorError::Database`] if the session has a `sql_select_limit`, which
+/// could hide rows. The function never hides these problems by returning an incomplete list.
 pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Result<NamedLocks, OperatorError>> + Send {
     async move {
         let mut conn = poison_on_drop(conn);

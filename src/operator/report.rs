@@ -63,7 +63,8 @@ pub enum Severity {
 pub enum Topic {
     /// Whether a session can hold several named locks at once.
     SeveralLocks,
-    /// A server that is neither MySQL nor MariaDB, but speaks their protocol: TiDB, Vitess, Aurora.
+    /// A server that is neither MySQL nor MariaDB, but speaks their protocol (TiDB, Vitess, Aurora), or a server that
+    /// is older than this crate supports.
     Compatibility,
     /// A server that refuses writes.
     ReadOnly,
