@@ -1,7 +1,8 @@
-//! The names of the first release, so that its programs still compile. `docs/upgrading.md` lists what replaces them.
+//! Keeps the names of the first release available, so that programs written for that release still compile.
+//! `docs/upgrading.md` lists the replacements.
 //!
-//! What only moved is re-exported: `#[deprecated]` has no effect on a `use`, and an alias would make glob imports
-//! ambiguous.
+//! Items that only moved to another module are re-exported. Their users get no warning, because `#[deprecated]` has no
+//! effect on a `use`. We don't use type aliases for these items, because an alias would make glob imports ambiguous.
 #![allow(deprecated, missing_docs)]
 
 use std::time::Duration;
@@ -52,7 +53,8 @@ pub type AbandonAfter = IdleLimit;
 #[doc(hidden)]
 pub type InvalidBound = InvalidIdleLimit;
 
-/// This is no re-export, because the compiler would then use this name in its messages about `NamedLockConnection`.
+/// The old name of `NamedLockConnection`. It is a separate trait, because with a re-export the compiler would use the
+/// old name in its messages about `NamedLockConnection`.
 #[deprecated(since = "0.2.0", note = "use `NamedLockConnection`")]
 #[doc(hidden)]
 pub trait MysqlSession<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {}

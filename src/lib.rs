@@ -1,9 +1,10 @@
-//! Runs a closure in one process at a time, across all machines, under a named lock of MySQL or MariaDB (`GET_LOCK`)
-//! that your own Diesel connection holds.
+//! Runs a closure in one process at a time, across all machines. The closure is protected by a named lock of MySQL or
+//! MariaDB (`GET_LOCK`), which your own Diesel connection holds.
 //!
 //! # A section
 //!
-//! A *section* is a closure that runs while its connection holds a lock. The connection may be plain or pooled.
+//! A *section* is a closure that runs while its connection holds a lock. You can use a connection from a pool, or one
+//! that you opened yourself.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -18,23 +19,23 @@
 //! }
 //! ```
 //!
-//! 1. The server grants the lock to this connection. If it is not free in time, you get
-//!    [`Timeout`](NamedLockError::Timeout), which says who holds it.
-//! 2. The closure runs on this same connection.
-//! 3. The lock is released and the server confirms it, even if the closure fails or panics. Only then can the
-//!    connection return to its pool. If the server does not confirm the release, the session is killed and the pool
-//!    closes the connection.
+//! 1. The server grants the lock to your connection. If the lock does not become free in time, you get a
+//!    [`Timeout`](NamedLockError::Timeout) error, which reports who holds the lock.
+//! 2. The closure runs on the connection that holds the lock.
+//! 3. The crate releases the lock and waits for the server's confirmation, even if the closure fails or panics. Only
+//!    then can the connection return to its pool. If the server does not confirm the release, the crate kills the
+//!    session and the pool closes the connection.
 //!
-//! `Ok` means that nobody else held the lock until the end. If that is not certain, the error is
-//! [`Lost`](NamedLockError::Lost).
+//! If a section returns `Ok`, no other session held the lock while the closure ran. If the crate can't be certain of
+//! that, the section returns the error [`Lost`](NamedLockError::Lost).
 //!
-//! For a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction). If your functions
-//! take an enum or a struct around the connection, use [`NamedLock::run_within`].
+//! To run the closure in a transaction, use [`with_named_lock_transaction`](NamedLockExt::with_named_lock_transaction).
+//! If your functions take an enum or a struct that wraps the connection, use [`NamedLock::run_within`].
 //!
 //! # Migrations
 //!
-//! Of the processes that start together, one migrates and the others wait. This needs the feature `migrations`; see
-//! [the guide](docs::migrations).
+//! When several processes start at the same time, a lock lets one of them run Diesel's migrations while the others
+//! wait. This requires the feature `migrations`; see [the guide](docs::migrations).
 //!
 //! ```no_run
 //! # #[cfg(feature = "migrations")] mod example {
@@ -57,8 +58,9 @@
 //!
 //! # A job
 //!
-//! Call this every few minutes on every machine. One of them runs the closure each day, and a failed run is retried;
-//! see [the guide](docs::jobs).
+//! A job can run a closure once per period, on only one of your machines. Call the function `tick` below every few
+//! minutes on every machine. Each day, one machine runs the closure, and a failed run is retried. See
+//! [the guide](docs::jobs) for details.
 //!
 //! ```rust,no_run
 //! use std::time::Duration;
@@ -75,21 +77,22 @@
 //! }
 //! ```
 //!
-//! Pass it `&mut pool.get()?`. A parameter `&mut MysqlConnection` would hide the pool, which would then keep a
-//! read-only connection after a failover.
+//! Call `tick` with a pooled connection, as in `tick(&mut pool.get()?)`. Don't change the parameter's type to
+//! `&mut MysqlConnection`, because the crate could then not see that the connection belongs to a pool. After a
+//! failover, the pool would keep its connection to the read-only server.
 //!
-//! # The rest
+//! # Where to go next
 //!
 //! | for | see |
 //! |---|---|
-//! | options, and several names at once | [`NamedLock`] |
+//! | lock options, and locking several names at once | [`NamedLock`] |
 //! | what can go wrong, and whether the closure ran | [`NamedLockError`] |
-//! | threads that wait without a connection each | [`pool`] |
+//! | letting many threads wait for a lock without using one connection each | [`pool`] |
 //! | a lock that outlives a function | [`NamedLockGuard`] |
-//! | async, on `diesel-async` | [`docs::nonblocking`] |
-//! | leaders, permits, fencing, quorums, and all guides | [`docs`] |
-//! | what is promised, and all limits | [`docs::guarantees`] |
-//! | what is sent to the server, and the privileges | [`docs::sql_and_grants`] |
+//! | async connections (`diesel-async`) | [`docs::nonblocking`] |
+//! | leader election, permits, fencing tokens, quorums, and all other guides | [`docs`] |
+//! | guarantees and limitations | [`docs::guarantees`] |
+//! | the SQL that the crate sends, and the privileges that it needs | [`docs::sql_and_grants`] |
 //! | the supported versions of Rust, Diesel and the servers | [`docs::installation`] |
 //!
 //! # Why not `GET_LOCK` by hand
@@ -98,26 +101,27 @@
 //!
 //! # Features
 //!
-//! On by default:
+//! These features are enabled by default:
 //!
-//! * `blocking`: sections on Diesel's blocking connections, also on those of `r2d2`. Without it and `async`, there are
-//!   only names and errors.
-//! * `job`, `fence`, `operator`: the modules of these names, and with `async` those of the same names in `nonblocking`.
-//!   They need `blocking` or `async`.
+//! * `blocking` provides sections on Diesel's blocking connections, including connections from `r2d2`. If both
+//!   `blocking` and `async` are disabled, the crate provides only lock names and errors.
+//! * `job`, `fence` and `operator` each provide the module of the same name. If `async` is enabled, each also provides
+//!   an async version of its module in `nonblocking`. These features require `blocking` or `async`.
 //!
-//! Not on by default:
+//! These features are disabled by default:
 //!
-//! * `async`: module `nonblocking`, the same sections on the connections of `diesel-async`. With
-//!   `default-features = false` and this feature, neither a C library nor `r2d2` is linked. `bb8` and `deadpool`
-//!   include it, and add guards and queues on those pools.
-//! * `mariadb`: everything also on `MariadbConnection` and `AsyncMariadbConnection`, with Diesel 2.4 or later. A
-//!   `MysqlConnection` to a MariaDB server does not need it.
-//! * `migrations`: module `migration`, which runs Diesel's migrations in one process at a time, and `MIGRATIONS`, which
-//!   make this crate's own tables. It brings `diesel_migrations`.
-//! * `quorum`: module `quorum`, one lock over a majority of servers.
-//! * `cli`: the program `named-lock`, for `cargo install`. Do not enable this feature in a library.
+//! * `async` provides the module `nonblocking`, which runs sections on the connections of `diesel-async`. If you use it
+//!   with `default-features = false`, neither a C library nor `r2d2` is linked.
+//! * `bb8` and `deadpool` enable `async`, and add support for guards and `NamedLockPool` on the pool of that name.
+//! * `mariadb` adds support for `MariadbConnection` and `AsyncMariadbConnection`, and requires Diesel 2.4 or later. You
+//!   don't need this feature to use a `MysqlConnection` with a MariaDB server.
+//! * `migrations` provides the module `migration`, which runs Diesel's migrations in one process at a time. The module
+//!   also contains `MIGRATIONS`, which create this crate's own tables. The feature adds a dependency on
+//!   `diesel_migrations`.
+//! * `quorum` provides the module `quorum`, which holds one lock on a majority of several servers.
+//! * `cli` builds the program `named-lock`, and is meant for `cargo install`. Do not enable this feature in a library.
 #![cfg_attr(docsrs, feature(doc_cfg))]
-// What only some features use.
+// Some internal items are used only by optional features, so they are dead code if one of those features is disabled.
 #![cfg_attr(
     not(all(feature = "async", feature = "fence", feature = "job", feature = "migrations", feature = "operator")),
     allow(dead_code)

@@ -1,7 +1,8 @@
-//! Named locks on the connections of `diesel-async`. Feature `async`; links no C library.
+//! Named locks on the connections of `diesel-async`. This module requires the feature `async`, which links no C
+//! library.
 //!
-//! [`NamedLockExt`] and [`NamedLock`] have the methods of their blocking namesakes, with the same meaning, options and
-//! errors. Import them from here instead.
+//! [`NamedLockExt`] and [`NamedLock`] are the async versions of the blocking items with the same names. Their methods
+//! have the same meaning, options and errors. In async code, import both from this module instead of the crate root.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -23,8 +24,9 @@
 //!
 //! # Cancellation
 //!
-//! A section whose future is dropped can't await its release, so it closes its connection, which frees the lock.
-//! [The guide](crate::docs::nonblocking#cancellation) says how soon, and why not to cancel a single statement.
+//! If you drop the future of a section, the section can't await the release of its lock. It closes its connection
+//! instead, which makes the server free the lock. [The guide](crate::docs::nonblocking#cancellation) explains how soon
+//! the lock is freed, and why you should not cancel a single statement.
 
 pub use crate::{
     driver::connection::nonblocking::{AnyConnection, NamedLockConnection},
@@ -39,7 +41,7 @@ pub use crate::{
 };
 
 pub mod pool {
-    //! Tasks that wait for a lock without a connection each.
+    //! Lets many tasks wait for a lock without using one connection each.
 
     pub use crate::pool::{
         HandedOffEvent, HandleLockEvent, HeldEvent, LostEvent, NopLockEventHandler, TimedOutEvent, WaitedEvent,
@@ -49,7 +51,8 @@ pub mod pool {
 
 #[cfg(feature = "job")]
 pub mod job {
-    //! Jobs on async connections. [`crate::job`] says what they are, and has the same options, ledger and errors.
+    //! Jobs on async connections. The options, the table of job runs and the errors are the same as in the blocking
+    //! module [`crate::job`], which explains how jobs work.
 
     pub use crate::job::{
         JobError, JobOutcome, JobRun, JobState, JobStatus, LedgerEntry, LedgerError,
@@ -59,7 +62,8 @@ pub mod job {
 
 #[cfg(feature = "fence")]
 pub mod fence {
-    //! Fencing tokens on async connections. [`fence`](crate::fence) says what they are, and has the same functions.
+    //! Fencing tokens on async connections. The functions are the same as in the blocking module
+    //! [`fence`](crate::fence), which explains how the tokens work.
 
     pub use crate::fence::{
         FenceError, FencingToken,
@@ -68,14 +72,15 @@ pub mod fence {
 }
 
 pub mod permits {
-    //! [`Permits`] and [`SharedLock`] for async connections, like [those of blocking ones](crate::permits).
+    //! [`Permits`] and [`SharedLock`] for async connections. They work like the types in the blocking module
+    //! [`permits`](crate::permits).
 
     pub use crate::permits::nonblocking::{Permits, SharedLock};
 }
 
 pub mod leadership {
-    //! Leader election on async connections. [`leadership`](crate::leadership) says what it promises and what not, and
-    //! has the same names.
+    //! Leader election on async connections. The items have the same names as in the blocking module
+    //! [`leadership`](crate::leadership), which describes the guarantees and limitations.
     //!
     //! ```no_run
     //! use std::time::Duration;
@@ -98,8 +103,8 @@ pub mod leadership {
     //! # }
     //! ```
     //!
-    //! A leadership that is dropped closes its connection. Within milliseconds, the server notices, and the next
-    //! candidate leads.
+    //! Dropping a [`Leadership`] closes its connection. The server notices within milliseconds, and the next candidate
+    //! becomes the leader.
 
     pub use crate::leadership::{
         CampaignError, StepDown,
@@ -109,9 +114,11 @@ pub mod leadership {
 
 #[cfg(feature = "operator")]
 pub mod operator {
-    //! For operators, on async connections: the functions and types of [`operator`](crate::operator).
+    //! Tools for operators, on async connections. The functions and types are the same as in the blocking module
+    //! [`operator`](crate::operator).
     //!
-    //! If one of the futures is dropped, its connection is marked broken, so that its pool closes it.
+    //! If you drop the future of one of these functions, its connection is marked as broken, so that the pool closes
+    //! the connection.
 
     pub use crate::operator::{
         FamilyHolder, FamilyKind, Finding, GroupedLocks, LockFamily, LockState, NamedLocks, OperatorError, Product,

@@ -1,7 +1,8 @@
-//! The guides, which are the pages of the repository's folder `docs`. Their code is compiled by the doc tests.
+//! The guides to this crate. They are the pages in the repository's `docs` folder, and the doc tests compile their
+//! examples.
 //!
-// A page links to other pages by their files. `links.md` comes first and points the same labels to modules: the first
-// definition counts.
+// The Markdown pages link to each other by file name, which does not work in rustdoc. `links.md` defines the same link
+// labels with modules as their targets. It is included before each page, because the first definition of a label wins.
 #![doc = include_str!("links.md")]
 #![doc = include_str!("../../docs/methods.md")]
 
@@ -109,10 +110,10 @@ pub mod installation {}
 #[doc = include_str!("../../docs/sql-and-grants.md")]
 pub mod sql_and_grants {}
 
-/// See `docs/benchmarks.md` in the repository or the crate's package, which has the figures and their chart.
+/// The benchmark results and their chart are in `docs/benchmarks.md`, in the repository and in the crate's package.
 pub mod benchmarks {}
 
-/// The code in the README compiles.
+/// Includes the README, so that the doc tests compile its examples.
 #[cfg(all(doctest, feature = "migrations"))]
 #[doc = include_str!("../../README.md")]
 pub mod readme {}

@@ -1,4 +1,19 @@
-//! The description of a lock, with its options.
+//! The public API for running a section: [`NamedLock`], the extension traits, guards and keep-alive pings.
+//!
+//! `crate::section` implements the protocol that acquires and releases locks. This module runs the user's closure
+//! between those two steps, and makes sure that the locks are freed if the closure panics or its future is dropped.
+//!
+//! * This file defines [`NamedLock`], which holds the names and options of a lock, and turns the options into a
+//!   `Request` for the protocol.
+//! * `blocking` and `nonblocking` contain the methods that run a section, on blocking and on async connections. Each
+//!   has an `ActiveSection` type, which represents a section between its acquire and its release. A method that takes a
+//!   closure finishes the `ActiveSection` before it returns. A *guard* stores the `ActiveSection` together with its
+//!   connection, so the user decides when the section ends.
+//! * `watch` contains the state that keep-alive pings share with the code that needs to know whether a lock was lost.
+//! * `owned` lets a section own its connection instead of borrowing it.
+//!
+//! In this module, a *hook* is a Diesel `Instrumentation` that the application has installed on the connection. Diesel
+//! calls the hook for each statement, so even the crate's own statements can panic.
 
 #[cfg(feature = "blocking")]
 pub(crate) mod blocking;
@@ -17,9 +32,10 @@ use crate::{
     time::Timeout,
 };
 
-/// A description of a named lock, or of several, with options. Any thread can use it on any connection.
+/// Describes a named lock, or a set of named locks, together with options such as the timeout.
 ///
-/// Cheap to clone. It holds nothing by itself: [`run`](Self::run) and its siblings acquire the lock for one section.
+/// Creating a `NamedLock` does not acquire anything. Methods such as [`run`](Self::run) acquire the lock for the
+/// duration of one section. A `NamedLock` is cheap to clone, and any thread can use it on any connection.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -40,7 +56,8 @@ use crate::{
 #[must_use = "a `NamedLock` locks nothing until it is run"]
 pub struct NamedLock {
     names: Names,
-    /// What the name is about, if it is no lock but a family of slots.
+    /// The underlying locks of a permit or a shared lock. If this is set, `names` holds only the name that identifies
+    /// this group of locks, which is not itself a lock on the server.
     slots: Option<Arc<Slots>>,
     pub(crate) timeout: Timeout,
     pub(crate) reentrant: bool,
@@ -70,8 +87,8 @@ impl NamedLock {
         Ok(Self::of(Names::One(name.try_into().map_err(Into::into)?)))
     }
 
-    /// Creates a lock for a `static`, with a name that is checked at compile time. Options can be set in the `static`,
-    /// too.
+    /// Creates a lock that can be stored in a `static`, where its name is checked at compile time. You can also set
+    /// options in the initializer of the `static`.
     ///
     /// ```
     /// use std::time::Duration;
@@ -88,19 +105,18 @@ impl NamedLock {
         Self::of(Names::One(LockName::from_static(name)))
     }
 
-    /// Creates a lock over several names: a section holds all of them or none.
+    /// Creates a lock that consists of several named locks. A section holds either all of them or none.
     ///
-    /// They are acquired in one global order, so that no two such sections can deadlock. One timeout covers all of
-    /// them. If one can't be acquired, those acquired before are released. At the end they are released in reverse. A
-    /// name given twice counts once.
+    /// The locks are always acquired in the same global order, so two sections that use `all_of` can't deadlock with
+    /// each other. A single timeout covers all of the locks. If one lock can't be acquired, the locks acquired so far
+    /// are released. At the end of the section, the locks are released in reverse order. Duplicate names are ignored.
     ///
-    /// Costs two round trips for every ten locks, or for the rest of them: one statement acquires up to ten free locks,
-    /// and one releases them. A lock that is not free is waited for by a statement of its own, and then the next ten
-    /// follow.
+    /// Each batch of up to ten locks costs two round trips: one statement acquires the batch, and another releases it.
+    /// If a lock is not free, a separate statement waits for that lock, and the next batch starts after it.
     ///
-    /// It is meant for up to some hundred names: a server takes longer for each lock the more a session holds. Beyond
-    /// 100 names, the timeout also ends the acquire of free locks, unless it is zero. Releasing those acquired so far
-    /// comes on top.
+    /// This method is meant for up to a few hundred names, because the server takes longer for each lock the more locks
+    /// the session holds. After the first 100 names, the timeout can expire even if all remaining locks are free (this
+    /// does not apply to a timeout of zero). Releasing the locks acquired so far then takes additional time.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -116,8 +132,8 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if there is no name, or if two names differ only
-    /// in letter case (one lock on MySQL, two on MariaDB).
+    /// Returns [`NamedLockError::InvalidName`] if a name is not valid, if `names` is empty, or if two names differ only
+    /// in letter case. Such a pair of names would be one lock on MySQL, but two locks on MariaDB.
     pub fn all_of(
         names: impl IntoIterator<Item = impl TryInto<LockName, Error: Into<NamedLockError>>>,
     ) -> Result<Self, NamedLockError> {
@@ -131,23 +147,30 @@ impl NamedLock {
         Self { names, slots: None, timeout, reentrant: false, idle_limit: None, prepares_transaction: false }
     }
 
+    /// Creates the lock for a permit or a shared lock, which acquires some or all of `slots`.
     pub(crate) fn of_slots(slots: Slots) -> Self {
         let names = Names::One(slots.family.clone());
         Self { slots: Some(slots.into()), ..Self::of(names) }
     }
 
-    /// Sets how long a section waits for the lock. It never waits less. The server keeps the time, so a slow server or
-    /// network adds to it.
+    /// Sets how long a section waits for the lock. The section never times out earlier than this. It can time out later
+    /// if the server or the network is slow, because the server measures the time.
     ///
     /// Defaults to [`DEFAULT_TIMEOUT`](Self::DEFAULT_TIMEOUT).
     ///
-    /// Zero tries once and does not wait. The server waits for what is left after the first round trip, rounded up to a
-    /// whole millisecond; above 49 days, a fraction of a second is rounded up, too. More than 31 years means [for
-    /// ever](Self::wait_forever).
+    /// With a timeout of zero, the section tries to acquire the lock once and does not wait. A timeout of more than 31
+    /// years is the same as [`wait_forever`](Self::wait_forever).
     ///
-    /// MySQL's `max_execution_time` does not shorten it. If it interrupts a wait of whole seconds, a second statement
-    /// waits for the rest, behind the sessions that have queued since. MariaDB's `max_statement_time` interrupts any
-    /// longer wait, as [`NamedLockError::Interrupted`].
+    /// The time that the server waits is rounded up to a whole millisecond, or to a whole second if it is above 49
+    /// days. If the wait takes several statements, each later statement waits only for the time that is left.
+    ///
+    /// MySQL's `max_execution_time` does not shorten the timeout, unless `max_error_count` is 0. If
+    /// `max_execution_time` interrupts a wait whose timeout is a whole number of seconds, the crate sends a second
+    /// statement that waits for the remaining time. The session then queues behind any sessions that have started to
+    /// wait in the meantime.
+    ///
+    /// MariaDB's `max_statement_time` does interrupt a wait that lasts longer than that limit. The section then fails
+    /// with [`NamedLockError::Interrupted`].
     ///
     /// ```
     /// # use std::time::Duration;
@@ -160,8 +183,8 @@ impl NamedLock {
         self
     }
 
-    /// Tries once and does not wait. If another session holds the lock, the section fails at once with
-    /// [`NamedLockError::Timeout`].
+    /// Makes a section try to acquire the lock once, without waiting. If another session holds the lock, the section
+    /// fails immediately with [`NamedLockError::Timeout`].
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -179,11 +202,12 @@ impl NamedLock {
         self.timeout(Duration::ZERO)
     }
 
-    /// Waits until the lock is free.
+    /// Makes a section wait for the lock without a timeout.
     ///
-    /// The wait ends only with a grant, a deadlock, a `KILL`, a lost connection, or a statement time limit of the
-    /// session ([`NamedLockError::Interrupted`]). That limit is MariaDB's `max_statement_time`; on MySQL, after 49
-    /// days, it is `max_execution_time`, if set.
+    /// The wait ends only if the lock is granted, the server detects a deadlock, the wait is killed with `KILL`, the
+    /// connection is lost, or the session's time limit for statements expires. An expired time limit is reported as
+    /// [`NamedLockError::Interrupted`]. On MariaDB, that limit is `max_statement_time`. On MySQL, it is
+    /// `max_execution_time`, which, if set, ends the wait only after 49 days.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;
@@ -195,17 +219,19 @@ impl NamedLock {
         self
     }
 
-    /// Allows the section inside another section over the same lock, on the same connection. Without it, that is
-    /// [`NamedLockError::AlreadyHeld`].
+    /// Allows a section to run inside another section that holds the same lock on the same connection. Without this
+    /// option, the inner section fails with [`NamedLockError::AlreadyHeld`].
     ///
-    /// The inner section runs under the outer section's lock. It neither waits nor releases, and at its end it checks
-    /// that the lock is still held. A lock that a `GET_LOCK` by hand acquired on this session is treated in the same
-    /// way: it stays held.
+    /// The inner section runs under the outer section's lock, so it neither waits for the lock nor releases it. When
+    /// the inner section ends, it checks that the lock is still held. The same applies if you acquired the lock on this
+    /// session with your own `GET_LOCK` statement: the lock stays held after the section.
     ///
-    /// It may also run inside a transaction, if the session already holds every name. It neither commits nor rolls back
-    /// that transaction, and its own [`run_transaction`](Self::run_transaction) is a savepoint.
+    /// A re-entrant section may also start inside a transaction, provided that the session already holds all of the
+    /// section's locks. The section neither commits nor rolls back that transaction. If you start the section with
+    /// [`run_transaction`](Self::run_transaction), it uses a savepoint.
     ///
-    /// Costs one round trip more. Several locks are acquired one by one, each after such a query.
+    /// This option costs one extra round trip, to check whether the session already holds the lock. If the section has
+    /// several locks, they are checked and acquired one at a time.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -223,21 +249,25 @@ impl NamedLock {
         self
     }
 
-    /// Sets how long the server waits for this client during the section before it closes the session and frees its
+    /// Sets how long the session may be idle during the section before the server closes the session and frees its
     /// locks.
     ///
-    /// Defaults to no limit: the session's own timeouts apply.
+    /// By default there is no idle limit, so the session's own timeouts apply.
     ///
-    /// It bounds how long a host that vanished keeps its locks, and how long a batch of statements hangs that
-    /// `KILL QUERY` has interrupted. **A healthy closure that sends no statement for this long loses its lock, too**:
-    /// see [The idle limit](crate::docs::guards#the-idle-limit). The session's timeouts are shortened before the
-    /// acquire and restored after the release. If they can't be restored, the session is killed.
+    /// The idle limit bounds how long a host keeps its locks after it has lost its power or its network. It also bounds
+    /// how long a batch of statements can hang after `KILL QUERY` has interrupted the batch.
     ///
-    /// From 1 second to 365 days, in whole seconds; a fraction is cut off. For any other value, running the section
-    /// fails with [`NamedLockError::InvalidIdleLimit`], before any I/O.
+    /// **A healthy closure also loses its lock if it sends no statement for this long.** See
+    /// [The idle limit](crate::docs::guards#the-idle-limit) for how to prevent that.
     ///
-    /// Costs three round trips more. In a [`NamedLockPool`](crate::pool::NamedLockPool), such a section takes part in
-    /// no hand-off.
+    /// The crate shortens the session's timeouts before it acquires the lock, and restores them after the release. If
+    /// the timeouts can't be restored, the crate kills the session.
+    ///
+    /// The limit must be between 1 second and 365 days, and is rounded down to whole seconds. If it is outside that
+    /// range, running the section fails with [`NamedLockError::InvalidIdleLimit`], before any I/O.
+    ///
+    /// This option costs three extra round trips. In a [`NamedLockPool`](crate::pool::NamedLockPool), a section with an
+    /// idle limit is excluded from hand-offs, which pass a held lock directly from one section to the next.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -258,7 +288,7 @@ impl NamedLock {
         self
     }
 
-    /// Returns the names, each once, in the order in which they are acquired.
+    /// Returns the lock names without duplicates, in the order in which they are acquired.
     ///
     /// ```
     /// # use diesel_named_lock::{LockName, NamedLock};
@@ -279,7 +309,7 @@ impl NamedLock {
         self.slots.as_deref()
     }
 
-    /// Starts the timeout.
+    /// Validates the options and turns them into a request to acquire the lock. The timeout starts with this call.
     pub(crate) fn request(&self) -> Result<Request, NamedLockError> {
         let Self { timeout, reentrant, .. } = *self;
         let idle_limit = self.idle_limit.map(IdleLimit::new).transpose()?;

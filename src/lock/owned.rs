@@ -1,7 +1,9 @@
-//! A connection that moves with its section.
+//! A wrapper for a connection that a section owns instead of borrowing.
 
 use std::ops::{Deref, DerefMut};
 
+/// A connection that a section owns. It dereferences to the connection like `&mut C` does, so the same code can work
+/// with owned and borrowed connections.
 pub(crate) struct Owned<C>(pub(crate) C);
 
 impl<C> Deref for Owned<C> {

@@ -1,4 +1,4 @@
-//! The state of a session that is pinged.
+//! Tracks the results of keep-alive pings, and decides when a lock counts as lost.
 
 use std::{
     fmt::{self, Display},
@@ -23,29 +23,32 @@ use crate::{
     session::ConnectionId,
 };
 
+/// The minimum time between two pings. Shorter intervals are raised to this value.
 pub(crate) const SHORTEST_INTERVAL: Duration = Duration::from_millis(1);
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-/// The state of a session that [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) pings.
+/// Reports whether a session is still alive while [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) pings it.
 ///
-/// No method does any I/O. Call them as often as you like, from any thread.
+/// The methods of `Watch` do no I/O, so you can call them as often as you like, from any thread.
 pub struct Watch {
     start: Instant,
-    /// When the loss was noticed.
+    /// The time at which the loss of the lock was noticed.
     lost_at: OnceLock<Instant>,
-    /// When the last successful ping was sent, in nanoseconds after the start.
+    /// The time at which the last successful ping was sent, in nanoseconds since `start`.
     last_success_nanos: AtomicU64,
-    /// After this long without a response, the lock counts as lost.
+    /// The lock counts as lost if no ping has succeeded for this long.
     max_silence: Duration,
+    /// The callback to run when the lock is lost. The mutex is also the one that `loss_signal` waits on.
     on_loss: Mutex<Option<Callback>>,
     loss_signal: Condvar,
-    /// What is watched, for the log.
+    /// Describes the watched lock or job in log messages.
     log_label: String,
 }
 
 impl Watch {
-    /// `start` is a moment before the last response of the session.
+    /// Creates a watch that measures silence from `start`. `start` must be a time before the session's latest response,
+    /// so that the watch never underestimates how long the session has been idle.
     pub(crate) fn new(start: Instant, max_silence: Duration, log_label: String) -> Self {
         let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
         Self {
@@ -59,25 +62,35 @@ impl Watch {
         }
     }
 
-    /// Returns whether a ping has failed in all its repetitions: the session is gone, and its locks with it.
+    /// Returns whether the lock counts as lost. That happens in two cases:
     ///
-    /// Once `true`, it stays `true`. The section then returns [`Lost`](crate::NamedLockError::Lost), even if the
-    /// session turns out to live. So stop computing.
+    /// * A ping has failed, including its retries. This normally means that the session has ended, which frees its
+    ///   locks.
+    /// * No ping has succeeded for so long that the server may have closed the session. This check applies to jobs, and
+    ///   to async sections that have an idle limit. The blocking
+    ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while) does not make this check.
     ///
-    /// `false` is no proof: in a network partition, no ping fails. Compare [`silent_for`](Self::silent_for) with the
-    /// time that the server allows.
+    /// Once this method has returned `true`, it always returns `true`. You should then stop computing, because the
+    /// section returns [`Lost`](crate::NamedLockError::Lost) even if the session turns out to be alive.
+    ///
+    /// A result of `false` does not prove that the lock is still held. In a network partition, a blocking ping hangs
+    /// instead of failing, and an async ping fails only after its [time limit](crate::docs::nonblocking#time-limits).
+    /// To detect a partition, compare [`silent_for`](Self::silent_for) with the time for which the server lets the
+    /// session be idle.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         if self.silent_for() >= self.max_silence {
-            // This stays, whatever is heard later: the caller was told.
+            // Record the loss permanently. We are about to report it to the caller, so a late response to a ping must
+            // not undo it.
             let _ = self.lost_at.set(Instant::now());
         }
         self.lost_at.get().is_some()
     }
 
-    /// Waits for at most `timeout` until the lock is lost, and returns [`is_lost`](Self::is_lost).
+    /// Waits until the lock is lost or `timeout` expires, and returns the result of [`is_lost`](Self::is_lost).
     ///
-    /// Blocks the thread. Don't call it in an async closure, whose task also sends the pings.
+    /// This method blocks the thread. Don't call it in an async closure, because the closure's task also sends the
+    /// pings.
     pub fn lost(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let mut on_loss = self.lock();
@@ -91,10 +104,11 @@ impl Watch {
         }
     }
 
-    /// Returns how long ago the last successful ping was sent; before the first response, the time since the start.
+    /// Returns how long ago the last successful ping was sent. If no ping has succeeded yet, returns the time since the
+    /// watch was started.
     ///
-    /// Once this is longer than the session's [`IdleLimit`](crate::IdleLimit), the server may have given the lock to
-    /// another session.
+    /// Once the returned time exceeds the session's [`IdleLimit`](crate::IdleLimit), the server may have granted the
+    /// lock to another session.
     #[must_use]
     pub fn silent_for(&self) -> Duration {
         self.start.elapsed().saturating_sub(Duration::from_nanos(self.last_success_nanos.load(Ordering::Relaxed)))
@@ -104,11 +118,12 @@ impl Watch {
         self.is_lost().then(|| self.lost_at.get().map(Instant::elapsed)).flatten()
     }
 
+    /// Returns the time left until the lock counts as lost, unless another ping succeeds first.
     pub(crate) fn time_until_expiry(&self) -> Duration {
         self.max_silence.saturating_sub(self.silent_for())
     }
 
-    /// Calls `callback` at once if the lock is already lost.
+    /// Sets the callback to run when the lock is lost. If the lock is already lost, runs `callback` immediately.
     pub(crate) fn on_loss(&self, callback: Callback) {
         let mut on_loss = self.lock();
         if self.lost_at.get().is_some() {
@@ -119,15 +134,16 @@ impl Watch {
         }
     }
 
-    /// Pings until the sender of `stop_receiver` sends a last message or is dropped, or the lock is lost. A ping
-    /// returns whether the lock is held. Returns the message.
+    /// Calls `ping` every `interval`, until the lock is lost or `stop_receiver` receives a message or is disconnected.
+    /// Returns the message, if one was received. `ping` must return whether the session still holds the lock.
     pub(crate) fn ping_while<M, E: Display>(
         &self,
         interval: Duration,
         stop_receiver: &Receiver<M>,
         mut ping: impl FnMut() -> Result<bool, E>,
     ) -> Option<M> {
-        // Also if `ping` panics: then the pings have ended.
+        // Mark the lock as lost unless the loop is stopped normally. That includes a panic of `ping`, because no
+        // further pings would be sent.
         let mark_lost_on_drop = scopeguard::guard((), |()| self.mark_lost());
         let message = loop {
             let sent = self.elapsed();
@@ -145,7 +161,8 @@ impl Watch {
         message
     }
 
-    /// Notes the response to a ping. Returns `false` if the lock counts as lost, which is logged.
+    /// Records the response to a ping that was sent at `sent`. If the lock now counts as lost, logs the reason and
+    /// returns `false`.
     pub(crate) fn record_response<E: Display>(&self, sent: Duration, holds: Result<bool, E>) -> bool {
         match holds {
             Ok(true) if !self.is_lost() => {
@@ -163,8 +180,8 @@ impl Watch {
         false
     }
 
-    /// Returns the time since the start. Called when a ping is sent, for [`record_success`](Self::record_success) when
-    /// it gets a response.
+    /// Returns the time since `start`. Call this just before sending a ping, and pass the result to
+    /// [`record_response`](Self::record_response).
     pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
@@ -173,6 +190,7 @@ impl Watch {
         self.last_success_nanos.store(u64::try_from(sent.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    /// Marks the lock as lost, wakes the threads that wait in [`lost`](Self::lost), and runs the callback.
     pub(crate) fn mark_lost(&self) {
         let callback = {
             let mut on_loss = self.lock();
@@ -185,7 +203,8 @@ impl Watch {
         }
     }
 
-    /// May be called during another panic.
+    /// Runs `callback`, and logs a panic instead of propagating it. The thread may already be unwinding from another
+    /// panic, and a second one would then abort the process.
     fn run_callback(&self, callback: Callback) {
         if catch_unwind(AssertUnwindSafe(callback)).is_err() {
             warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.log_label);
@@ -206,8 +225,8 @@ impl fmt::Debug for Watch {
     }
 }
 
-/// Checks `interval` against the session's `wait_timeout`, and returns the guard with a watch that expires after that
-/// time.
+/// Checks that `interval` is above zero and below the session's `wait_timeout`. Returns the guard together with a
+/// `Watch` that counts the lock as lost if no ping succeeds for `wait_timeout`.
 pub(crate) async fn watch_guard<D: Driver<C>, C, G: DerefMut<Target = C>>(
     mut guard: G,
     interval: Duration,

@@ -1,4 +1,4 @@
-//! The extension trait of connections.
+//! The extension trait that adds lock methods to blocking connections.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +17,12 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// Sections on every Diesel connection to MySQL or MariaDB: plain, pooled by r2d2, or of a manager of your own.
+/// Adds methods for running a closure under a named lock to every Diesel connection to MySQL or MariaDB. This includes
+/// connections from an r2d2 pool, and connections from your own connection manager.
 ///
-/// The closure gets the same connection, and may use all of Diesel on it. [`NamedLock`] has the other options: several
-/// locks, re-entry, waiting for ever, a value that is kept even if the lock was lost.
+/// The closure receives the connection that holds the lock, and can use all of Diesel on it. For more options, use
+/// [`NamedLock`]. It can acquire several locks at once, re-enter a held lock, wait without a timeout, and return the
+/// closure's value even if the lock was lost.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -43,13 +45,15 @@ use crate::{
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries
-    /// once. `name` is a `&str`, `String`, [`LockName`] or `&LockName`. [`NamedLock::run`] says what is promised and
-    /// what is not.
+    /// This method waits at most `timeout` for the lock. The timeout has the same meaning on MySQL and MariaDB, even if
+    /// it is less than a second. With a timeout of zero, the method tries once and does not wait.
     ///
-    /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer it, end the closure
-    /// with `Ok::<_, MyError>(value)`. If `work` is a function on `&mut MysqlConnection` and this is a pooled
-    /// connection, write `|conn| work(conn)`.
+    /// `name` is a `&str`, `String`, [`LockName`] or `&LockName`. See [`NamedLock::run`] for the guarantees and
+    /// limitations of a section.
+    ///
+    /// `E` is any error type that implements `From<NamedLockError>`. If the compiler can't infer `E`, end the closure
+    /// with `Ok::<_, MyError>(value)`. To run a function that takes `&mut MysqlConnection` on a pooled connection, wrap
+    /// the function in a closure: `|conn| work(conn)`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -66,7 +70,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
+    /// converted with `E::from`.
     fn with_named_lock<T, E, F>(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -80,7 +85,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         NamedLock::new(name)?.timeout(timeout).run(self, work)
     }
 
-    /// Runs `work` if the named lock is free. Does not wait: returns `Ok(None)` if another session holds it.
+    /// Runs `work` if the named lock is free. If another session holds the lock, returns `Ok(None)` without waiting.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -97,7 +102,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), except [`NamedLockError::Timeout`].
+    /// Returns the same errors as [`with_named_lock`](Self::with_named_lock), except for [`NamedLockError::Timeout`].
     fn try_with_named_lock<T, E, F>(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -112,7 +117,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
     ///
-    /// [`NamedLock::run_transaction`] says why the order matters.
+    /// See [`NamedLock::run_transaction`] for why the order matters.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -127,14 +132,15 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # }
     /// ```
     ///
-    /// [`NamedLock::prepared_transaction`] halves its round trips.
+    /// To halve the number of round trips, use a [`NamedLock`] with [`NamedLock::prepared_transaction`] instead.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
+    /// Returns the same errors as [`with_named_lock`](Self::with_named_lock), and also Diesel's errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     fn with_named_lock_transaction<T, E, F>(
         &mut self,
@@ -149,19 +155,22 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         NamedLock::new(name)?.timeout(timeout).run_transaction(self, work)
     }
 
-    /// Runs `compute` on this thread while another thread pings the session, and returns what `compute` returns. For
-    /// use inside the closure of a section.
+    /// Runs `compute` on this thread while another thread pings the session, and returns the result of `compute`. Call
+    /// this method inside the closure of a section.
     ///
-    /// Servers, firewalls and proxies cut sessions that are idle for long, and the lock dies with the session. So the
-    /// connection is lent to another thread. That thread pings it at once and then every `interval`, with one round
-    /// trip each. An interval below a millisecond counts as one millisecond.
+    /// Servers, firewalls and proxies close sessions that are idle for too long, and a closed session loses its locks.
+    /// To prevent that, this method lends the connection to another thread, which pings the session immediately and
+    /// then every `interval`. Each ping takes one round trip. An interval below one millisecond is treated as one
+    /// millisecond.
     ///
-    /// A ping that fails is repeated, up to 20 times, since `KILL QUERY` may have interrupted it. If all of them fail,
-    /// [`Watch::is_lost`] is true from then on, and the connection is marked broken, so that a pool closes it. When
-    /// `compute` has returned, the session is killed, and the section returns [`Lost`](NamedLockError::Lost).
+    /// A failed ping is retried, because `KILL QUERY` may have interrupted it. There are at most 20 attempts in total.
+    /// If all attempts fail, [`Watch::is_lost`] returns `true` from then on, and the connection is marked as broken, so
+    /// that a pool closes it. After `compute` has returned, the crate kills the session, and the section returns
+    /// [`Lost`](NamedLockError::Lost).
     ///
-    /// Choose an interval well below the shortest time that a session may be idle. A third of it leaves room for a late
-    /// ping. The interval is not checked: if it is too long, the server kills the session.
+    /// Choose an interval well below the shortest time that the session may be idle. A third of that time leaves room
+    /// for a late ping. This method does not validate the interval, so if the interval is too long, the server closes
+    /// the session.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -181,15 +190,16 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// A ping has no time limit. In a network partition, it does not fail. Then this method returns (or resumes a panic
-    /// of `compute`) only when the network recovers, or when the operating system closes the connection. `compute` can
-    /// call [`Watch::silent_for`].
+    /// A ping has no time limit, so in a network partition it hangs instead of failing. This method then blocks until
+    /// the network recovers or the operating system closes the connection, even if `compute` has already returned or
+    /// panicked. To detect a partition, `compute` can call [`Watch::silent_for`].
     ///
     /// # Panics
     ///
-    /// Panics if `compute` panics, after the pings have stopped. Panics if a hook of the application (Diesel's
-    /// `Instrumentation`) panics in a ping: [`Watch::is_lost`] is true from then on, and the panic is resumed when
-    /// `compute` has returned. Panics if the operating system can't start a thread.
+    /// * If `compute` panics, this method stops the pings and then resumes the panic.
+    /// * If your `Instrumentation` hook panics during a ping, [`Watch::is_lost`] returns `true` from then on. This
+    ///   method resumes the panic after `compute` has returned.
+    /// * This method panics if the operating system can't start a thread.
     fn keep_alive_while<T, F>(&mut self, interval: Duration, compute: F) -> T
     where
         Self: Send,
@@ -199,10 +209,11 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         keep_alive::keep_alive_while(self, interval, watch, compute)
     }
 
-    /// Checks on the server whether this session holds the named lock at this moment. One round trip.
+    /// Queries the server to check whether this session currently holds the named lock. This takes one round trip.
     ///
-    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not
-    /// close it: the session may be killed right after the response.
+    /// Call this method in the closure of a section, just before a step that can't be undone. The check makes it less
+    /// likely that the step runs without the lock, but can't rule that out, because the session may be killed right
+    /// after the server has responded.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -223,7 +234,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// # Errors
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
-    /// [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

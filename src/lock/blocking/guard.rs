@@ -1,4 +1,4 @@
-//! The guard: a value that holds a lock and owns the connection.
+//! The blocking guard, which holds a lock and owns the connection.
 
 use std::{
     fmt,
@@ -24,38 +24,39 @@ use crate::{
 
 /// A guard that holds a named lock and owns the connection.
 ///
-/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and
-/// also sections over other locks ([`with_named_lock`](crate::NamedLockExt::with_named_lock)). It may move between
-/// threads.
+/// [`NamedLock::acquire`] returns this guard. The guard dereferences to the connection, so you can use all of Diesel on
+/// it. You can also run sections for other locks on it, with [`with_named_lock`](crate::NamedLockExt::with_named_lock).
+/// The guard can be moved to another thread.
 ///
 /// # When it is dropped
 ///
-/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can
-/// receive then, are logged at `warn`, with the lock and the connection. Then the connection is dropped, too, so that
-/// it returns to its pool.
+/// Dropping the guard releases the lock in the same way as [`release`](Self::release), even during a panic. `drop`
+/// can't return an error, so errors are logged at level `warn`, with the lock's name and the connection's id. After the
+/// release, the connection is dropped, which returns it to its pool.
 ///
 /// # What it does not promise
 ///
-/// [The limits of every section](NamedLock::run) apply, and:
+/// The limitations of [`NamedLock::run`] also apply to a guard. In addition:
 ///
-/// * A guard does not notice by itself that its lock was lost: call [`still_holds`](Self::still_holds), or use
-///   [`keep_alive`](Self::keep_alive). `release` reports the loss.
-/// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
-///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
-/// * A panic of the application's own hook (Diesel's `Instrumentation`) during the release leaves `drop` as a panic.
-///   Before that, the lock is released or its session killed.
+/// * A guard does not notice by itself that its lock was lost, although `release` reports the loss. To find out
+///   earlier, call [`still_holds`](Self::still_holds) or use [`keep_alive`](Self::keep_alive).
+/// * A guard that is never dropped never releases its lock. This happens if you pass the guard to `mem::forget`, store
+///   it in a `static`, or call `process::exit`. The connection is then never returned to its pool, so the pool can't
+///   hand out a connection that holds the lock. The server frees the lock once the process has ended.
+/// * If your `Instrumentation` hook panics while `drop` releases the lock, the panic propagates out of `drop`. The
+///   crate first releases the lock or kills the session.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct NamedLockGuard<C: AnyConnection> {
-    /// `None` once it is released.
+    /// The section that holds the lock, or `None` once the lock has been released.
     active: Option<ActiveSection<Owned<C>>>,
 }
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection: plain, pooled by r2d2, or of a manager of your
-    /// own.
+    /// Acquires the lock and returns a guard that owns the connection. The connection may be one that you opened
+    /// yourself, or come from an r2d2 pool or from your own connection manager.
     ///
-    /// Use it if the lock outlives a function, or moves to another thread. Otherwise prefer [`run`](Self::run): the end
-    /// of a closure can't be missed. If connections of the pool are scarce, use
+    /// Use a guard if the lock must outlive a function or move to another thread. Otherwise, prefer [`run`](Self::run),
+    /// because you can't forget to end a closure. If your pool has few connections to spare, use
     /// [`NamedLockPool::acquire`](crate::pool::NamedLockPool::acquire).
     ///
     /// ```no_run
@@ -72,8 +73,8 @@ impl NamedLock {
     /// }
     /// ```
     ///
-    /// Pass the connection by value. The error gives it back and is therefore not `Sync`, so for `anyhow` convert the
-    /// error first:
+    /// This method takes the connection by value, and returns it inside the error on failure. The error is therefore
+    /// not `Sync`. To use it with `anyhow`, first convert it to a [`NamedLockError`]:
     ///
     /// ```no_run
     /// # use diesel_named_lock::{NamedLock, NamedLockError};
@@ -85,8 +86,9 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns [`GuardError`], which has the connection and any [`NamedLockError`] for which
-    /// [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
+    /// Returns a [`GuardError`] if the lock was not acquired. It contains the connection and a [`NamedLockError`],
+    /// which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`. A failed call leaves
+    /// no newly acquired lock held.
     pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         self.acquire_unexplained(conn).map_err(|GuardError { mut conn, error }| {
             let error = section::with_holder(error, &mut conn);
@@ -94,7 +96,8 @@ impl NamedLock {
         })
     }
 
-    /// Acquires the lock, but does not query its holder after a timeout.
+    /// Acquires the lock like [`acquire`](Self::acquire), but does not query which session holds the lock after a
+    /// timeout.
     pub(crate) fn acquire_unexplained<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
         let request = match self.request() {
             Ok(request) => request,
@@ -108,16 +111,17 @@ impl NamedLock {
 }
 
 impl<C: AnyConnection> NamedLockGuard<C> {
-    /// Rolls back what is open, releases the lock, waits for the server's confirmation, and returns the connection.
+    /// Rolls back any open transaction, releases the lock, waits for the server's confirmation, and returns the
+    /// connection.
     ///
     /// # Errors
     ///
-    /// Returns [`GuardError`], which has the connection and:
+    /// Returns a [`GuardError`], which contains the connection and one of these errors:
     ///
     /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not
-    ///   held to the end. The session was killed, or holds nothing.
-    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back.
-    ///   The lock was held to the end.
+    ///   held until the release. The session has been killed, or no longer holds any of the guard's locks.
+    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was still open. The transaction
+    ///   has been rolled back, and the lock was held until the release.
     pub fn release(mut self) -> Result<C, GuardError<C>> {
         let (Owned(conn), section) = self.active.take().expect(NOT_RELEASED).finish(());
         match section.error {
@@ -128,8 +132,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// As in [`run_transaction`](NamedLock::run_transaction), an interrupted `ROLLBACK` is retried, and a failed
-    /// statement [clears the statement cache](crate::docs::transactions#after-a-failed-statement).
+    /// As in [`run_transaction`](NamedLock::run_transaction), the crate retries an interrupted `ROLLBACK`, and
+    /// [clears the statement cache](crate::docs::transactions#after-a-failed-statement) after a failed statement.
     ///
     /// # Errors
     ///
@@ -142,22 +146,24 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         self.active_mut().transaction(work)
     }
 
-    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Queries the server to check whether the session currently holds all of the guard's locks. This takes one round
+    /// trip.
     ///
-    /// The lock may be lost right after the response.
+    /// Even if the result is `true`, the lock may be lost right after the server has responded.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     pub fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         self.active_mut().still_holds()
     }
 
-    /// Moves the connection to a new thread, which pings it at once and then every `interval`. That keeps the session
-    /// from being idle for too long, and notices the loss of the lock.
+    /// Moves the connection to a new thread, which pings the session immediately and then every `interval`. The pings
+    /// keep the session from being idle for too long, and detect the loss of the lock.
     ///
-    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a
-    /// millisecond counts as one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
+    /// A good interval is a third of the time that the session may be idle, which leaves room for a late ping. A
+    /// non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip, to read
+    /// the session's `wait_timeout`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -179,12 +185,12 @@ impl<C: AnyConnection> NamedLockGuard<C> {
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
-    /// `wait_timeout`, or if the server does not respond to the query for it.
+    /// Returns a [`KeepAliveError`] if `interval` is zero, if `interval` is not less than the session's `wait_timeout`,
+    /// or if the query for `wait_timeout` fails. The error contains the guard.
     ///
     /// # Panics
     ///
-    /// Panics if the operating system can't start a thread. The lock is released.
+    /// Panics if the operating system can't start a thread. In that case, the lock is released.
     pub fn keep_alive(self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>>
     where
         C: Send + 'static,
@@ -193,7 +199,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         keep_alive::keep_alive(self, interval, names_and_id, Self::still_holds)
     }
 
-    /// Returns the names, each once, in the order in which they were acquired.
+    /// Returns the lock names without duplicates, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
         self.active().locks().as_slice()
@@ -205,7 +211,7 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         self.active().session()
     }
 
-    /// Like [`release`](Self::release), but errors are not logged.
+    /// Releases the lock like [`release`](Self::release), but does not log errors.
     #[cfg(feature = "quorum")]
     pub(crate) fn release_quietly(mut self) -> Result<C, GuardError<C>> {
         let (Owned(conn), _, section) = self.active.take().expect(NOT_RELEASED).finish_quietly(());
@@ -215,7 +221,8 @@ impl<C: AnyConnection> NamedLockGuard<C> {
         }
     }
 
-    /// The error of a transaction that is open, or may be: Diesel does not know of a connection that is marked broken.
+    /// Returns a `TransactionLeftOpen` error if a transaction is open. Also returns that error if the connection is
+    /// marked as broken, because Diesel then can't tell whether a transaction is open.
     #[cfg(feature = "quorum")]
     pub(crate) fn transaction_left_open(&mut self) -> Option<NamedLockError> {
         let depth = self.active_mut().depth();
@@ -251,7 +258,8 @@ impl<C: AnyConnection> DerefMut for NamedLockGuard<C> {
 impl<C: AnyConnection> Drop for NamedLockGuard<C> {
     fn drop(&mut self) {
         let Some(active) = self.active.take() else { return };
-        // During a panic, `active` releases when it is dropped, and never panics again.
+        // During a panic, just drop `active`. Its scope guard then releases the lock in a way that can't panic a second
+        // time.
         if !thread::panicking() {
             let _ = active.finish(());
         }

@@ -1,4 +1,5 @@
-//! Keeps a session alive, for a guard or during a closure, and notices the loss of its lock.
+//! Pings a session from a separate thread, to keep the session alive and to detect the loss of its lock. The pings run
+//! either for the lifetime of a `WatchedGuard`, or while a closure runs (`keep_alive_while`).
 
 use std::{
     convert::Infallible,
@@ -26,48 +27,56 @@ use crate::{
     session::ConnectionId,
 };
 
-/// A guard whose connection is pinged by a thread, so that the lock is kept and its loss is noticed.
+/// A guard whose connection is pinged by a background thread, to keep the session alive and to detect the loss of the
+/// lock.
 ///
-/// Returned by [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive). The connection can't be used until
-/// [`into_guard`](Self::into_guard) returns the guard.
+/// [`NamedLockGuard::keep_alive`](crate::NamedLockGuard::keep_alive) returns this type. You can't use the connection
+/// until you get the original guard back with [`into_guard`](Self::into_guard).
 ///
-/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent
-/// again.
+/// Each ping takes one round trip, and checks whether the session still holds its locks. A ping that `KILL QUERY`
+/// interrupts is retried.
 ///
 /// # When the lock is lost
 ///
-/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as [`Lost`](NamedLockError::Lost), even
-/// if the session turns out to live. The loss is noticed
+/// Once a loss has been noticed, [`is_lost`](Self::is_lost) always returns `true`. Releasing the guard then fails with
+/// [`Lost`](NamedLockError::Lost), even if the session turns out to be alive. How soon a loss is noticed depends on its
+/// cause:
 ///
-/// * within one interval, if the session was killed, the server has ended, or the connection was closed;
-/// * after the session's `wait_timeout`, in a network partition: from then on, the server may have given the lock to
-///   another session. [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) shortens it for the time of the guard.
+/// * If the session was killed, the server has shut down, or the connection was closed, the loss is noticed within one
+///   ping interval.
+/// * In a network partition, the lock counts as lost after the session's `wait_timeout`, because the server may then
+///   have granted the lock to another session. Use [`NamedLock::idle_limit`](crate::NamedLock::idle_limit) to shorten
+///   `wait_timeout` while the guard holds the lock.
 ///
 /// # When it is dropped
 ///
-/// The pings stop and the guard is dropped, which releases the lock. In a network partition, this waits only until the
-/// lock counts as lost. The thread drops the guard when the network recovers.
+/// Dropping a `WatchedGuard` stops the pings and drops the inner guard, which releases the lock. In a network
+/// partition, `drop` blocks only until the lock counts as lost. The background thread then drops the inner guard when
+/// the network recovers.
 ///
 /// # What it does not promise
 ///
-/// Time is measured by [`Instant`](std::time::Instant). So on Linux, a process that was stopped finds out at once that
-/// it was silent for too long. After a whole machine was suspended, only the first ping finds that out.
+/// The time since the last successful ping is measured with [`Instant`](std::time::Instant). On Linux, that clock keeps
+/// running while a process is stopped, so a resumed process immediately notices that it was silent for too long. The
+/// clock does not count the time for which the whole machine was suspended, so after a suspend, a loss is noticed only
+/// at the next ping.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
     names: Names,
     connection_id: ConnectionId,
-    /// Stops the pings. `None` once they are told to stop.
+    /// Tells the ping thread to stop, and what to do with the guard. `None` once that message has been sent.
     stop_sender: Option<Sender<FinalAction<G>>>,
     thread: Option<JoinHandle<()>>,
-    /// Called at the end of a drop, after which the thread may still wait for the network, with the guard.
+    /// A callback that runs at the end of `drop`. At that point, the ping thread may still own the guard and be
+    /// blocked on the network. `NamedLockPool` uses the callback to let its other waiters proceed anyway.
     pub(crate) abandon: Box<dyn Fn() + Send + Sync>,
 }
 
-/// What the thread does with the guard after the last ping.
+/// The action that the ping thread performs on the guard after the last ping.
 type FinalAction<G> = Box<dyn FnOnce(G) + Send>;
 
-/// Moves the guard into a thread that pings it, by `still_holds`.
+/// Moves the guard to a new thread, which pings the session by calling `still_holds` every `interval`.
 pub(crate) fn keep_alive<G>(
     guard: G,
     interval: Duration,
@@ -85,7 +94,8 @@ where
             let mut end = watch.ping_while(interval, &stop_receiver, || still_holds(&mut guard));
             if watch.is_lost() {
                 status::mark_broken(&mut *guard);
-                // If the ping was only interrupted, the release could succeed, although the loss was reported.
+                // Wait for the request to stop, and then kill the session. If the ping was only interrupted, the
+                // session is still alive, and the release could succeed even though we have reported a loss.
                 end = end.or_else(|| stop_receiver.recv().ok());
                 ready(kill_own::<Blocking, _>(&mut *guard));
             }
@@ -100,16 +110,17 @@ where
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's
-    /// `wait_timeout`. Once `true`, it stays `true`.
+    /// Returns whether the lock counts as lost. That is the case if a ping has failed, or if no ping has received a
+    /// response for as long as the session's `wait_timeout`. Once this method has returned `true`, it always returns
+    /// `true`.
     ///
-    /// Does no I/O, so `false` may be one interval old.
+    /// This method does no I/O, so a result of `false` may be out of date by one ping interval.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.watch.is_lost()
     }
 
-    /// Waits for at most `timeout` until the lock is lost. Returns whether it is lost.
+    /// Waits until the lock is lost or `timeout` expires. Returns whether the lock is lost.
     pub fn lost(&self, timeout: Duration) -> bool {
         self.watch.lost(timeout)
     }
@@ -120,7 +131,7 @@ impl<G> WatchedGuard<G> {
         self.watch.silent_for()
     }
 
-    /// Returns for how long the lock has been known to be lost. `None` if it is not lost.
+    /// Returns how long ago the loss of the lock was noticed, or `None` if the lock does not count as lost.
     #[must_use]
     pub fn lost_for(&self) -> Option<Duration> {
         self.watch.lost_for()
@@ -130,13 +141,17 @@ impl<G> WatchedGuard<G> {
         self.watch.time_until_expiry()
     }
 
-    /// Sets a callback for the loss of the lock. It is called once, on the thread that pings; at once if the lock is
-    /// already lost. A second callback replaces one that was not called yet.
+    /// Sets a callback to run when the lock is lost. The callback runs once, on the thread that sends the pings. If the
+    /// lock is already lost, the callback runs immediately on the calling thread. Calling this method again replaces a
+    /// callback that has not run yet.
     ///
-    /// It is not called while a ping has no response, as in a network partition. Use [`lost`](Self::lost) there. A
-    /// panic of the callback is logged at `warn`. The callback may drop this value, but
-    /// [`into_guard`](Self::into_guard) would wait for ever in it. Don't drop this value while you hold a mutex that
-    /// the callback locks.
+    /// The callback does not run while a ping is still waiting for its response, as happens in a network partition. To
+    /// be notified in that case too, wait with [`lost`](Self::lost).
+    ///
+    /// If the callback panics, the panic is logged at level `warn`.
+    ///
+    /// The callback may drop this `WatchedGuard`, but must not call [`into_guard`](Self::into_guard), which would
+    /// deadlock. Also, don't drop this `WatchedGuard` while you hold a mutex that the callback locks.
     pub fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {
         self.watch.on_loss(Box::new(callback));
     }
@@ -153,15 +168,16 @@ impl<G> WatchedGuard<G> {
         self.connection_id
     }
 
-    /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
+    /// Stops the pings and returns the guard. You get the guard even if its lock was lost, in which case releasing the
+    /// guard returns the error.
     ///
-    /// Waits for the response to a ping that is under way. In a network partition, that lasts until the network
-    /// recovers, or the operating system closes the connection.
+    /// If a ping is in progress, this method waits for its response. In a network partition, the method therefore
+    /// blocks until the network recovers or the operating system closes the connection.
     ///
     /// # Panics
     ///
-    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping. The guard was dropped at
-    /// that moment.
+    /// Panics if your `Instrumentation` hook panicked during a ping. In that case, the guard was already dropped when
+    /// the hook panicked.
     #[must_use = "the lock is released when the guard is dropped"]
     pub fn into_guard(mut self) -> G
     where
@@ -174,8 +190,8 @@ impl<G> WatchedGuard<G> {
         })
     }
 
-    /// Stops the pings, and has the thread `end` the guard. Returns `None` if the lock counts as lost before that is
-    /// done, or if a hook of the application panicked in it.
+    /// Stops the pings, makes the ping thread call `end` with the guard, and waits for the result. Returns `None` if
+    /// the lock counts as lost before `end` has returned, or if the application's `Instrumentation` hook panicked.
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
         let result_receiver = self.stop(end);
         loop {
@@ -186,7 +202,8 @@ impl<G> WatchedGuard<G> {
         }
     }
 
-    /// The receiver gets what `end` returns, or nothing if the thread panics, which drops the guard.
+    /// Tells the ping thread to stop and to call `end` with the guard. Returns a receiver for the result of `end`. If
+    /// the thread panics, the guard is dropped and the receiver gets no message.
     fn stop<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Receiver<T> {
         let (result_sender, result_receiver) = mpsc::channel();
         let end: FinalAction<G> = Box::new(move |guard| drop(result_sender.send(end(guard))));
@@ -201,15 +218,16 @@ impl<G> Drop for WatchedGuard<G> {
             return;
         }
         if self.thread.as_ref().is_some_and(|pings| pings.thread().id() == thread::current().id()) {
-            // The callback on the loss drops it, on the thread that would be awaited here. That thread drops the guard
-            // next.
+            // The `on_loss` callback is dropping this value on the ping thread, so waiting for that thread would
+            // deadlock. The ping thread drops the guard after the callback has returned.
             self.stop(|_guard| ());
             return;
         }
         let is_panicking = thread::panicking();
         self.end(move |_guard| {
             if is_panicking {
-                // Drops the guard as its owner's panic would have done, so that a pool closes the connection.
+                // The guard's owner is panicking. Unwind on the ping thread as well, so that the guard is dropped
+                // during a panic, which makes a pool close the connection.
                 panic::resume_unwind(Box::new(()));
             }
         });
@@ -238,15 +256,17 @@ where
     C: AnyConnection + Send,
 {
     thread::scope(|scope| {
-        // Dropped when `compute` has returned or panicked, which wakes the thread.
+        // Nothing is ever sent on this channel. `done_sender` is dropped when `compute` returns or panics, which wakes
+        // the ping thread.
         let (done_sender, done_receiver) = mpsc::channel::<Infallible>();
         let watch = &watch;
         let pings = scope.spawn(move || {
             watch.ping_while(interval, &done_receiver, || ready(ping::<Blocking, C>(conn)).map(|()| true));
             if watch.is_lost() {
                 status::mark_broken(conn);
-                // If the ping was only interrupted, the release could succeed, although the loss was reported. And
-                // after `compute`, a `KILL` is less likely to fail.
+                // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
+                // succeed even though we have reported a loss. Wait for `compute` to end first, because the `KILL` is
+                // less likely to fail then.
                 let _ = done_receiver.recv();
                 ready(kill_own::<Blocking, C>(conn));
             }

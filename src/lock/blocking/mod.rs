@@ -1,4 +1,11 @@
-//! The ways to enter a section on a blocking connection.
+//! Sections on blocking connections.
+//!
+//! This file defines the methods of [`NamedLock`] that run a closure, and `ext` offers shortcuts for them as methods of
+//! the connection. All of these methods use the `section` module, which acquires the locks and returns an
+//! `ActiveSection`. The `ActiveSection` releases the locks when it is finished, or when a panic drops it.
+//!
+//! `guard` wraps an `ActiveSection` that owns its connection. `keep_alive` pings a session from a separate thread.
+//! `transaction` runs a transaction inside a section, and recovers from a failed `COMMIT` or `ROLLBACK`.
 
 pub(crate) mod ext;
 pub(crate) mod guard;
@@ -17,32 +24,36 @@ use crate::{
 impl NamedLock {
     /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
     ///
-    /// Before this method returns, the server has confirmed the release, whether `work` returned `Ok` or `Err`,
-    /// panicked, or left a transaction open (which is rolled back first). If the server can't confirm the release, the
-    /// session is killed and the connection marked broken, so that a pool closes it. That frees the lock within
-    /// milliseconds, but perhaps after this method has returned.
+    /// This method waits until the server has confirmed the release, whether `work` returned `Ok`, returned `Err` or
+    /// panicked. If `work` left a transaction open, the transaction is rolled back before the release.
     ///
-    /// If a statement has failed, Diesel's statement cache is
-    /// [cleared](crate::docs::transactions#after-a-failed-statement), because that statement could hang when it is
-    /// executed again.
+    /// If the server does not confirm the release, the crate kills the session and marks the connection as broken, so
+    /// that a pool closes the connection. Killing the session frees the lock within milliseconds, but possibly after
+    /// this method has returned.
+    ///
+    /// If a statement has failed during the section, the crate
+    /// [clears Diesel's statement cache](crate::docs::transactions#after-a-failed-statement), because the cached
+    /// statement could hang the next time it is executed.
     ///
     /// # What it does not promise
     ///
-    /// * The lock dies with the session. A closure that does not touch the connection for long learns only at the end,
-    ///   by [`NamedLockError::Lost`], that another session may have held the lock. Compute in
+    /// * The server frees the lock if the session ends, and another session may then acquire it. A closure that leaves
+    ///   the connection unused for a long time does not notice such a loss, which is reported only at the end, as
+    ///   [`NamedLockError::Lost`]. Run long computations inside
     ///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
-    /// * It excludes only programs that acquire the same lock on the same server.
-    /// * A transaction begun by raw SQL (`batch_execute("BEGIN")`, `SET autocommit = 0`) is invisible to Diesel, and so
-    ///   to this crate. Commit it before the section ends.
-    /// * If the closure releases the lock by hand and acquires it again, the lock was not held in between. Nothing
-    ///   reports that.
-    /// * The server keeps the timeout, and the release has none. In a network partition, this method returns when the
-    ///   network recovers, or when the operating system closes the connection.
-    /// * A host that vanishes without closing its connection keeps the lock until the server closes the session: after
-    ///   `wait_timeout`, by default 8 hours. [`idle_limit`](Self::idle_limit) shortens it.
-    /// * `process::exit` in the closure runs no clean-up. The lock is free when the process has ended.
-    /// * If the closure swaps the connection and forgets it (`mem::forget`), the forgotten connection keeps the lock,
-    ///   provided that the new connection is dead or talks to another server.
+    /// * The lock excludes only programs that acquire the same lock on the same server.
+    /// * Neither Diesel nor this crate can see a transaction that you begin with raw SQL, such as
+    ///   `batch_execute("BEGIN")` or `SET autocommit = 0`. Commit such a transaction before the section ends.
+    /// * If the closure releases the lock with its own SQL and then acquires it again, the crate does not report that
+    ///   the lock was free in between.
+    /// * The timeout is enforced by the server, and the release has no timeout. During a network partition, this method
+    ///   therefore blocks until the network recovers or the operating system closes the connection.
+    /// * If a host disappears without closing its connection, the lock stays held until the server closes the idle
+    ///   session. The server does so after `wait_timeout`, which is 8 hours by default. Use
+    ///   [`idle_limit`](Self::idle_limit) to shorten that time.
+    /// * If the closure calls `process::exit`, no clean-up runs. The server frees the lock once the process has ended.
+    /// * If the closure replaces the connection and leaks the old one with `mem::forget`, the old connection may keep
+    ///   the lock. This happens if the new connection is dead or is connected to a different server.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -58,9 +69,11 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`.
-    /// Otherwise returns any [`NamedLockError`], converted by `E::from`. Its documentation says for which variants the
-    /// closure has run.
+    /// If `work` returns an error, this method returns that error. If there was also a lock error, such as `Lost`, the
+    /// lock error is logged at level `warn`.
+    ///
+    /// If `work` does not return an error, this method can return any [`NamedLockError`], converted with `E::from`. The
+    /// documentation of `NamedLockError` says for each variant whether the closure has run.
     pub fn run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
         C: AnyConnection,
@@ -70,12 +83,12 @@ impl NamedLock {
         section::enter(conn, self)?.run_fallible(work).into_result()
     }
 
-    /// Like [`run`](Self::run), for a connection inside a value of your own, such as an enum with
+    /// Runs a section like [`run`](Self::run), on a connection that is wrapped in your own type, such as an enum with
     /// `#[derive(MultiConnection)]`.
     ///
-    /// The lock is held by the connection that `to_connection` finds in `outer`. `work` gets `outer`, so it can call
-    /// your existing functions. The guide shows [a pooled enum with SQLite and
-    /// MySQL](crate::docs::pools#a-connection-inside-an-enum-or-a-struct).
+    /// `to_connection` must return the connection inside `outer`, and the lock is acquired on that connection. `work`
+    /// receives `outer` itself, so it can call your existing functions. The guide has an example of
+    /// [a pooled enum with SQLite and MySQL](crate::docs::pools#a-connection-inside-an-enum-or-a-struct).
     ///
     /// ```no_run
     /// # use diesel::prelude::*;
@@ -95,13 +108,14 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run). `to_connection` is called several times. If it returns another
-    /// connection after `work`, the error is [`ConnectionSwapped`](NamedLockError::ConnectionSwapped).
+    /// Returns the same errors as [`run`](Self::run). `to_connection` is called several times. If it returns a
+    /// different connection after `work` has run, this method returns
+    /// [`ConnectionSwapped`](NamedLockError::ConnectionSwapped).
     ///
     /// # Panics
     ///
-    /// A panic of `to_connection` is passed on. If it panics because `work` has moved the connection out of `outer`,
-    /// that connection holds the lock until it is closed.
+    /// Panics if `to_connection` panics. If the cause is that `work` has moved the connection out of `outer`, the moved
+    /// connection keeps the lock until it is closed.
     pub fn run_within<O, C, T, E, G, F>(&self, outer: &mut O, to_connection: G, work: F) -> Result<T, E>
     where
         O: ?Sized,
@@ -113,8 +127,8 @@ impl NamedLock {
         section::enter(Within { outer, to_connection }, self)?.run_fallible(work).into_result()
     }
 
-    /// Runs `work` if the lock is free. Does not wait, whatever the [`timeout`](Self::timeout): returns `Ok(None)` if
-    /// another session holds the lock.
+    /// Runs `work` if the lock is free, and returns `Ok(None)` if another session holds the lock. This method never
+    /// waits for the lock, regardless of the [`timeout`](Self::timeout).
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -131,7 +145,7 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run), except [`NamedLockError::Timeout`].
+    /// Returns the same errors as [`run`](Self::run), except for [`NamedLockError::Timeout`].
     pub fn try_run<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<Option<T>, E>
     where
         C: AnyConnection,
@@ -145,7 +159,7 @@ impl NamedLock {
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
     ///
-    /// The guide says [why the order matters](crate::docs::transactions#why-the-order-matters).
+    /// The guide explains [why the order matters](crate::docs::transactions#why-the-order-matters).
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
@@ -159,13 +173,15 @@ impl NamedLock {
     /// # }
     /// ```
     ///
-    /// [`prepared_transaction`](Self::prepared_transaction) halves its round trips.
+    /// To halve the number of round trips that this method takes, use
+    /// [`prepared_transaction`](Self::prepared_transaction).
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<C, T, E, F>(&self, conn: &mut C, work: F) -> Result<T, E>
     where
@@ -176,16 +192,21 @@ impl NamedLock {
         self.run(conn, |conn| self.transaction(conn, work))
     }
 
-    /// Makes [`run_transaction`](Self::run_transaction), also that of a pool, take four round trips instead of eight.
+    /// Makes [`run_transaction`](Self::run_transaction) take four round trips instead of eight. The option also applies
+    /// when you run the lock with `NamedLockPool::run_transaction`.
     ///
-    /// Diesel's `BEGIN` and `COMMIT` take three round trips each, while the lock is held. With this option they are
-    /// cached prepared statements. MySQL can't prepare `BEGIN`, so `COMMIT AND CHAIN NO RELEASE` begins the
-    /// transaction. Savepoints, isolation levels, errors and Diesel's transaction events stay the same;
-    /// `completion_type` does not apply to the commit.
+    /// Diesel's `BEGIN` and `COMMIT` take three round trips each, during which the lock is held. With this option, the
+    /// crate begins and commits the transaction with cached prepared statements instead. MySQL can't prepare `BEGIN`,
+    /// so the crate begins the transaction with `COMMIT AND CHAIN NO RELEASE`.
     ///
-    /// It is off by default, because query logs and proxies see no `BEGIN`, and a wrapper's own transaction manager is
-    /// only called for a rollback. It has no effect on guards, in a test transaction, or on async connections, which
-    /// take four round trips anyway.
+    /// Savepoints, isolation levels, errors and Diesel's transaction events work as they do without this option.
+    /// However, the server's `completion_type` setting does not apply to the commit.
+    ///
+    /// The option is off by default for two reasons. Query logs and proxies see no `BEGIN` statement. And if a
+    /// connection wrapper has its own transaction manager, that manager is called only for a rollback.
+    ///
+    /// The option has no effect on guards or inside a test transaction. It also has no effect on async connections,
+    /// which already take only four round trips.
     ///
     /// ```no_run
     /// # use diesel::prelude::*;
@@ -201,6 +222,8 @@ impl NamedLock {
         self
     }
 
+    /// Runs `work` in a transaction, using prepared statements if `prepared_transaction` is set. Does not acquire the
+    /// lock.
     pub(crate) fn transaction<C: AnyConnection, T, E: From<diesel::result::Error>>(
         &self,
         conn: &mut C,
@@ -209,8 +232,8 @@ impl NamedLock {
         transaction(conn, self.prepares_transaction, work)
     }
 
-    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like
-    /// [`run`](Self::run).
+    /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]
+    /// contains the closure's value even if the lock was lost.
     ///
     /// ```no_run
     /// # use diesel::MysqlConnection;
@@ -228,7 +251,8 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns an error only if the closure has not run. [`Section::error`] has what went wrong later.
+    /// Returns an error only if the closure has not run. An error that occurs after the closure has started is reported
+    /// in [`Section::error`].
     pub fn section<C, T, F>(&self, conn: &mut C, work: F) -> Result<Section<T>, NamedLockError>
     where
         C: AnyConnection,

@@ -1,4 +1,5 @@
-//! A section on a blocking connection, also if the closure panics.
+//! Acquires and releases the locks of a section on a blocking connection. The locks are released even if the closure
+//! panics.
 
 use std::{
     mem,
@@ -36,36 +37,40 @@ use crate::{
     statement::holder::ServerIncarnation,
 };
 
-/// A section whose locks are held, on a connection that it borrows or owns. It must be finished. A panic before that
-/// releases the locks, too.
+/// A section that holds its locks, on a connection that it borrows or owns.
+///
+/// The caller must end the section explicitly, for example with `finish`. Dropping an `ActiveSection` releases its
+/// locks only if the thread is panicking.
 pub(crate) struct ActiveSection<P: BlockingAccess> {
     guarded: Guarded<P>,
     waited: Duration,
     granted: Instant,
-    /// Whether the closure has returned `Err`.
+    /// Whether the user's closure returned `Err`. `clear_cache_if_failed` reads and resets this flag.
     returned_error: bool,
 }
 
-/// The access to a blocking connection.
+/// A value that owns or borrows a blocking connection, and gives a section access to it.
 pub(crate) trait BlockingAccess: Access<Target: AnyConnection> {}
 
 impl<P: Access<Target: AnyConnection>> BlockingAccess for P {}
 
+/// A connection and its `LockTracker`, in a scope guard that releases the locks if a panic drops it.
 type Guarded<P> = ScopeGuard<(P, LockTracker), fn((P, LockTracker)), OnUnwind>;
 
-/// Acquires the locks. A timeout names their holder.
+/// Acquires the locks and starts a section. After a timeout, adds the session that holds the lock to the error.
 pub(crate) fn enter<P: BlockingAccess>(conn: P, lock: &NamedLock) -> Result<ActiveSection<P>, NamedLockError> {
     begin(conn, lock.locks().clone(), lock.request()?)
         .map_err(|(mut conn, error)| with_holder(error, conn.connection()))
 }
 
-/// Acquires the locks, or returns the connection with the reason.
+/// Acquires the locks and starts a section. On failure, returns the connection together with the error.
 pub(crate) fn begin<P: BlockingAccess>(
     conn: P,
     names: Names,
     request: Request,
 ) -> Result<ActiveSection<P>, (P, NamedLockError)> {
-    // Armed before the acquire, because a hook of the application may panic in it.
+    // Set up the scope guard first, because the application's `Instrumentation` hook may panic while the locks are
+    // being acquired.
     let mut guarded = guard(conn, LockTracker::new(names));
     let (conn, tracker) = &mut *guarded;
     if let Err(error) = ready(tracker.acquire::<Blocking, _>(conn.connection(), &request)) {
@@ -77,14 +82,15 @@ pub(crate) fn begin<P: BlockingAccess>(
     Ok(ActiveSection { guarded, waited, granted: Instant::now(), returned_error: false })
 }
 
-/// Continues with locks that are already held.
+/// Starts a section with locks that the session already holds.
 pub(crate) fn resume<P: BlockingAccess>(conn: P, tracker: LockTracker, waited: Duration) -> ActiveSection<P> {
     ActiveSection { guarded: guard(conn, tracker), waited, granted: Instant::now(), returned_error: false }
 }
 
 fn guard<P: BlockingAccess>(conn: P, tracker: LockTracker) -> Guarded<P> {
     scopeguard::guard_on_unwind((conn, tracker), |(mut conn, tracker)| {
-        // A second panic, in the `to_connection` of `run_within`, would abort the process.
+        // This code runs during a panic. `conn.connection()` may call the user's `to_connection` function (see
+        // `run_within`), and a second panic from that function would abort the process.
         let _ = catch_unwind(AssertUnwindSafe(|| release_unwinding(conn.connection(), tracker)));
     })
 }
@@ -104,8 +110,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
         self.finish(result).1
     }
 
-    /// Runs the transaction of a guard. After a failed statement it clears the cache at once, because the guard's owner
-    /// may retry.
+    /// Runs `work` in a transaction, on behalf of a guard. If a statement has failed, clears the statement cache
+    /// immediately instead of at the release, because the guard's owner may retry the transaction.
     pub(crate) fn transaction<T, E: From<Error>>(
         &mut self,
         work: impl FnOnce(&mut P::Target) -> Result<T, E>,
@@ -116,12 +122,14 @@ impl<P: BlockingAccess> ActiveSection<P> {
         result
     }
 
-    /// On a connection with a hook of the application, an `Err` is the only sign that a statement may have failed.
+    /// Records whether the closure returned `Err`. If the application has installed its own `Instrumentation`, the
+    /// crate can't observe failed statements, so an `Err` is the only sign that a statement may have failed.
     pub(crate) fn note_result<T, E>(&mut self, result: &Result<T, E>) {
         self.returned_error = result.is_err();
     }
 
-    /// A failed statement that stayed in the cache could hang the next section on this connection, with its lock.
+    /// Clears Diesel's statement cache if a statement may have failed. If a failed statement stayed in the cache, the
+    /// next section on this connection could hang on it while holding a lock.
     pub(crate) fn clear_cache_if_failed(&mut self) {
         let returned_error = mem::take(&mut self.returned_error);
         if hook::has_failed(self.conn()).unwrap_or(returned_error) && !self.tracker().was_killed() {
@@ -129,7 +137,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
         }
     }
 
-    /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
+    /// Returns a nested section that uses this section's locks without releasing them, like a re-entrant section. No
+    /// query is needed to start it.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
         let (conn, tracker) = &mut *self.guarded;
@@ -160,46 +169,49 @@ impl<P: BlockingAccess> ActiveSection<P> {
         self.waited
     }
 
-    /// As far as Diesel knows.
+    /// Returns whether Diesel considers the connection to be outside any transaction. Diesel does not see a transaction
+    /// that was begun with raw SQL.
     pub(crate) fn has_no_transaction(&mut self) -> bool {
         matches!(self.depth(), Ok(0))
     }
 
-    /// How many transactions and savepoints are open, as far as Diesel knows.
+    /// Returns how many transactions and savepoints are open, as far as Diesel knows.
     pub(crate) fn depth(&mut self) -> QueryResult<u32> {
         status::depth(self.conn())
     }
 
-    /// Whether the server says that the locks are held.
+    /// Returns whether the server confirms that this session holds the locks.
     pub(crate) fn is_confirmed(&mut self) -> bool {
         let (conn, tracker) = &mut *self.guarded;
         ready(tracker.is_confirmed::<Blocking, _>(conn.connection()))
     }
 
-    /// Returns the server on which the first lock is held, if that server confirms it.
+    /// Checks that this session holds the section's first lock. If the server confirms that, returns the server's
+    /// identity.
     pub(crate) fn confirmed_on(&mut self) -> Option<ServerIncarnation> {
         let (conn, tracker) = &mut *self.guarded;
         ready(tracker.confirmed_on::<Blocking, _>(conn.connection()))
     }
 
-    /// How long the locks have been held.
+    /// Returns how long this section has held its locks.
     pub(crate) fn held(&self) -> Duration {
         self.granted.elapsed()
     }
 
-    /// Whether the session of the connection holds the locks.
+    /// Queries the server to check whether the connection's session still holds the locks.
     pub(crate) fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let (conn, tracker) = &mut *self.guarded;
         Ok(ready(tracker.still_holds::<Blocking, _>(conn.connection()))?)
     }
 
+    /// Releases the locks and logs the end of the section. Returns the connection and the section's outcome.
     pub(crate) fn finish<T>(self, value: T) -> (P, Section<T>) {
         let (conn, tracker, section) = self.finish_quietly(value);
         log_line::ended(&tracker, section.waited, section.held, section.error.as_ref());
         (conn, section)
     }
 
-    /// Releases the locks, for a caller that logs the end by itself.
+    /// Releases the locks like `finish`, but leaves it to the caller to log the end of the section.
     pub(crate) fn finish_quietly<T>(mut self, value: T) -> (P, LockTracker, Section<T>) {
         let (waited, granted) = (self.waited, self.granted);
         let (conn, tracker) = &mut *self.guarded;
@@ -211,19 +223,20 @@ impl<P: BlockingAccess> ActiveSection<P> {
         (conn, tracker, Section { value, waited, held, error })
     }
 
-    /// Ends the section without a release. The locks are kept for the next section on this connection.
+    /// Ends the section without releasing its locks, so that the next section on this connection can take them over.
     pub(crate) fn keep<T>(self, value: T) -> (P, Section<T>, LockTracker) {
         let (waited, held) = (self.waited, self.held());
-        // While the locks are guarded, because a logger may panic.
+        // Log before disarming the scope guard, so that the locks are released if the logger panics.
         log_line::kept(&self.guarded.1, waited, held);
         let (conn, tracker) = self.disarm();
         (conn, Section { value, waited, held, error: None }, tracker)
     }
 
-    /// Releases the locks after a panic of the closure that was caught. Returns whether they were held until then.
+    /// Releases the locks after the caller has caught a panic of the closure. Returns the connection, and whether the
+    /// locks were held until the release.
     ///
-    /// Kills the session, as r2d2 closes a connection that it gets back in a panic: raw SQL of the closure may have
-    /// left a transaction in the session.
+    /// Also kills the session, because the closure may have left open a transaction that it began with raw SQL. r2d2
+    /// likewise closes a connection that is returned during a panic.
     pub(crate) fn end_after_panic(self) -> (P, bool) {
         let (mut conn, tracker) = self.disarm();
         let was_held = release_unwinding(conn.connection(), tracker);
@@ -231,8 +244,9 @@ impl<P: BlockingAccess> ActiveSection<P> {
         (conn, was_held)
     }
 
-    /// Called by hand, because a section in a destructor may end while another panic unwinds, which is not a panic of
-    /// this section.
+    /// Disarms the scope guard and returns its contents. This must be done explicitly, because a section that runs in a
+    /// destructor may end while an unrelated panic unwinds. The scope guard would mistake that for a panic of this
+    /// section.
     fn disarm(self) -> (P, LockTracker) {
         ScopeGuard::into_inner(self.guarded)
     }
@@ -244,7 +258,8 @@ impl<C: AnyConnection> ActiveSection<Owned<C>> {
     }
 }
 
-/// Releases locks that were kept for a section that did not come. Returns whether they were held until then.
+/// Releases locks that were kept for a next section (see `ActiveSection::keep`), when no section has taken them over.
+/// Returns whether the locks were held until the release.
 pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, tracker: LockTracker) -> bool {
     let mut guarded = guard(conn, tracker);
     let (conn, tracker) = &mut *guarded;
@@ -254,8 +269,8 @@ pub(crate) fn release_kept<C: AnyConnection>(conn: &mut C, tracker: LockTracker)
     was_held(released.as_ref().err())
 }
 
-/// Cleans up during a panic. Nothing may panic here again, not even a hook of the application. Returns whether the
-/// locks were held until the release.
+/// Releases the locks during a panic, and returns whether they were held until the release. A second panic must not
+/// escape from this function, so if the application's `Instrumentation` hook panics, the session is killed instead.
 fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -> bool {
     let release = || {
         let released = ready(tracker.release::<Blocking, C>(conn));
@@ -277,7 +292,7 @@ fn release_unwinding<C: AnyConnection>(conn: &mut C, mut tracker: LockTracker) -
     }
 }
 
-/// Whether the locks were held to the end, by the outcome of the release.
+/// Returns whether the locks were held until the release, given the error that the release returned, if any.
 pub(crate) fn was_held(release_error: Option<&NamedLockError>) -> bool {
     matches!(release_error, None | Some(NamedLockError::TransactionLeftOpen { .. }))
 }
@@ -288,14 +303,15 @@ fn restore_timeouts<C: AnyConnection>(conn: &mut C, tracker: &mut LockTracker) {
     }
 }
 
-/// The closure has ended, so a panic of a hook must not cost the caller its outcome.
+/// Runs a clean-up step, and kills the session if the application's `Instrumentation` hook panics during the step. The
+/// panic is not propagated, because the caller would then lose the result of a closure that has already finished.
 fn clean_up<C: AnyConnection>(conn: &mut C, step: impl FnOnce(&mut C)) {
     if catch_unwind(AssertUnwindSafe(|| step(conn))).is_err() {
         kill_silently(conn);
     }
 }
 
-/// Kills the session without the application's hooks, because they must not panic again.
+/// Removes the application's `Instrumentation` hook, so that it can't panic again, and then kills the session.
 pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
         status::silence(conn);
@@ -304,7 +320,8 @@ pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let _ = catch_unwind(AssertUnwindSafe(kill));
 }
 
-/// Whether another session holds the lock. `None`: there was no response, or it came from another server.
+/// Returns whether `session` holds the lock, by querying the server through another connection, `conn`. Returns `None`
+/// if the query fails, or if the response comes from a server other than `server`.
 pub(crate) fn is_held_by<C: AnyConnection>(
     conn: &mut C,
     name: &LockName,
@@ -315,7 +332,8 @@ pub(crate) fn is_held_by<C: AnyConnection>(
     found_on.is_still(server).then_some(found.holder == Some(session))
 }
 
-/// Adds the holder of the lock to a timeout, if the server says who it is.
+/// If the error is a `Timeout`, queries the server for the session that holds the lock and adds that session to the
+/// error.
 pub(crate) fn with_holder<C: AnyConnection>(mut error: NamedLockError, conn: &mut C) -> NamedLockError {
     if let NamedLockError::Timeout { name, holder, .. } = &mut error {
         *holder = ready(describe_holder::<Blocking, C>(conn, name)).ok().flatten().map(Box::new);

@@ -1,4 +1,4 @@
-//! A transaction whose rollback may be interrupted.
+//! Runs a transaction, and recovers if its `COMMIT` fails or its `ROLLBACK` is interrupted.
 
 use diesel::{connection::TransactionManager, result::Error};
 
@@ -11,14 +11,16 @@ use crate::{
     section::queries::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not retry a `ROLLBACK` that
-/// `KILL QUERY` has interrupted, and treats the connection as broken.
+/// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
+/// interrupted. Diesel does not retry the `ROLLBACK`, and treats the connection as broken instead.
 ///
 /// # Errors
 ///
-/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns
-/// Diesel's error if `BEGIN` or `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit
-/// what `work` has written.
+/// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
+/// section releases its lock.
+///
+/// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
+/// back, because the enclosing transaction might then commit what `work` has written.
 pub(crate) fn transaction<C, T, E, F>(conn: &mut C, is_prepared: bool, work: F) -> Result<T, E>
 where
     C: AnyConnection,
@@ -26,7 +28,8 @@ where
     F: FnOnce(&mut C) -> Result<T, E>,
 {
     let is_test = status::is_in_test_transaction(conn);
-    // Inside another transaction this is a savepoint, which only Diesel can make.
+    // A nested transaction is a savepoint, which only Diesel can create. So prepared statements are used only for the
+    // outermost transaction.
     let is_outermost = !is_test && status::depth(conn) == Ok(0);
     let (mut error, mut was_healthy) = (None, false);
     let work = |conn: &mut C| {
@@ -39,19 +42,22 @@ where
     };
     let outcome =
         if is_prepared && is_outermost { prepared_transaction::run(conn, work) } else { conn.transaction(work) };
-    // Diesel still counts a savepoint whose release was refused, and before 2.3.14 also a refused `COMMIT`. The next
-    // transaction would become a savepoint. Each rollback lowers the depth, or marks the connection broken.
+    // If the server refuses to release a savepoint, Diesel still counts the savepoint as open. Before version 2.3.14,
+    // Diesel does the same with a transaction whose `COMMIT` was refused. The next transaction would then become a
+    // savepoint, so roll back until nothing is open. The loop ends because each rollback either lowers the depth or
+    // marks the connection as broken.
     while is_outermost && outcome.is_err() && matches!(status::depth(conn), Ok(1..)) {
         let _ = C::TransactionManager::rollback_transaction(conn);
     }
-    // After the closure, only a `ROLLBACK` can have done this.
+    // If the connection was healthy when the closure returned and is broken now, a `ROLLBACK` must have failed.
     let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
     if failed_to_roll_back && ready(roll_back_plainly::<Blocking, C>(conn)).is_ok() {
         status::set_no_transaction(conn);
     }
     let failed_to_commit = was_healthy && outcome.is_err() && error.is_none();
     if failed_to_commit {
-        // The connection may be diesel-async's `AsyncConnectionWrapper`.
+        // The connection may be an `AsyncConnectionWrapper`. After a refused `COMMIT`, diesel-async considers the
+        // transaction ended although it is still open on the server, so roll it back explicitly.
         ready(roll_back_refused::<Blocking, C>(conn));
     }
     match (outcome, error) {

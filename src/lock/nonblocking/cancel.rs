@@ -1,4 +1,8 @@
-//! What happens to a connection if the future that uses it is dropped.
+//! Closes a connection, or marks it as broken, if the future that uses it is dropped.
+//!
+//! A dropped future may leave a response unread, and the next statement would mistake that response for its own. Each
+//! type of drop guard in this module prevents the connection from being reused in that state. `CloseOnDrop` covers a
+//! whole section, and `PoisonOnDrop` covers individual queries.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,22 +28,25 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own: plain, from bb8's `get_owned()`
-/// (feature `bb8`), or from deadpool (feature `deadpool`).
+/// A connection that a [`NamedLockGuard`](crate::nonblocking::NamedLockGuard) can own. This trait is implemented for
+/// connections that you opened yourself, for connections from bb8's `get_owned()` (feature `bb8`), and for connections
+/// from deadpool (feature `deadpool`).
 ///
-/// For a manager of your own, implement it: `impl OwnedConnection for MyConnection {}`.
+/// If you have your own connection manager, implement this trait for its connection type:
+/// `impl OwnedConnection for MyConnection {}`.
 pub trait OwnedConnection<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + Send + Sized + 'static {
-    /// Closes the connection without waiting for anything, because the future that used it was dropped. Called from
-    /// `Drop`, also outside a runtime.
+    /// Closes the connection without waiting for anything. The crate calls this method when the future that used the
+    /// connection is dropped. The call comes from `Drop`, and may happen outside a runtime.
     ///
-    /// Defaults to dropping it, which is right if its pool then closes a connection that is marked broken. Otherwise,
-    /// take the connection out of the pool.
+    /// The default implementation drops the connection. That is correct if the pool closes a returned connection that
+    /// is marked as broken. If your pool does not, override this method to remove the connection from the pool.
     fn close(self) {
         drop(self);
     }
 }
 
-/// An [`OwnedConnection`] of any supported backend. There is nothing to implement.
+/// An [`OwnedConnection`] of any supported backend. This trait is implemented automatically for every
+/// `OwnedConnection`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an async connection that a guard can own",
     note = "`acquire` takes the connection by value; for a borrowed one, use `run`",
@@ -65,7 +72,8 @@ impl<M, DB: NamedLockBackend> OwnedConnection<DB> for bb8::PooledConnection<'sta
 {
 }
 
-/// deadpool keeps a broken connection until it would hand that connection out.
+/// deadpool does not discard a broken connection until the next checkout, so `close` removes the connection from the
+/// pool.
 #[cfg(feature = "deadpool")]
 impl<M, DB: NamedLockBackend> OwnedConnection<DB> for deadpool::managed::Object<M>
 where
@@ -76,10 +84,10 @@ where
     }
 }
 
-/// A connection that a section owns or borrows.
+/// A value that owns or borrows an async connection, and gives a section access to it.
 pub(crate) trait AsyncAccess: Access<Target: AnyConnection> + Send + Sized {
-    /// Disposes of a closed connection. With `keeps_pool_slot`, an owned one keeps its place in its pool until the
-    /// server has noticed.
+    /// Disposes of a connection that has been closed. Does nothing for a borrowed connection. If `keeps_pool_slot` is
+    /// true, an owned connection keeps its place in the pool until the server has had time to notice the close.
     fn discard(self, _keeps_pool_slot: bool) {}
 }
 
@@ -91,7 +99,7 @@ impl<P: AsyncAccess> AsyncAccess for Reborrowed<'_, P> {}
 
 impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
     fn discard(self, keeps_pool_slot: bool) {
-        // Outside a runtime, some pools panic when a connection is dropped.
+        // Catch a panic of `close`, because some pools panic if a connection is dropped outside a runtime.
         let conn = scopeguard::guard(self.0, |conn| drop(catch_unwind(AssertUnwindSafe(|| C::CLOSE(conn)))));
         if keeps_pool_slot && let Ok(runtime) = runtime::Handle::try_current() {
             runtime.spawn(async move {
@@ -102,15 +110,16 @@ impl<C: AnyOwnedConnection> AsyncAccess for Owned<C> {
     }
 }
 
-/// The server notices that the connection is closed: after the statement that runs or, if that waits for a lock, within
-/// a second.
+/// Marks the connection as broken, and closes it by calling `disconnect`. The server notices the close when the running
+/// statement ends, or within a second if that statement is waiting for a lock.
 fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
     let close = |conn: &mut H| {
         status::mark_broken(conn.conn());
         disconnect(conn);
     };
     if catch_unwind(AssertUnwindSafe(|| close(conn))).is_err() {
-        // A hook of the application has panicked, or the `to_connection` of `run_within`.
+        // Either the application's `Instrumentation` hook or the `to_connection` function of `run_within` has panicked.
+        // Remove the hook and try again.
         let close_without_hooks = || {
             status::silence(conn.conn());
             close(conn);
@@ -119,15 +128,18 @@ fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
     }
 }
 
-/// A connection in the middle of a section. If this value is dropped, the session is discarded: no response can be
-/// awaited, and an outstanding response would be taken for the response to the next statement.
+/// A drop guard that closes the connection if the future of a section is dropped before the section has ended.
+///
+/// The connection can't be reused in that case. `Drop` can't await an outstanding response, and the next statement
+/// would mistake that response for its own.
 pub(crate) struct CloseOnDrop<P: AsyncAccess> {
-    /// `None` once it is disarmed.
+    /// The connection, or `None` once `disarm` has taken it.
     conn: Option<Closable<P>>,
     tracker: LockTracker,
-    /// The runtime that it was armed in.
+    /// The runtime in which this value was created, if any.
     runtime: Option<runtime::Handle>,
-    /// Those of the pool that the connection belongs to.
+    /// Tracks the sessions that cancelled waits have left on the server. Set only if the connection belongs to a
+    /// `NamedLockPool`.
     closing: Option<Arc<ClosingSessions>>,
 }
 
@@ -136,7 +148,8 @@ impl<P: AsyncAccess> CloseOnDrop<P> {
         Self { conn: Some(conn), tracker, runtime: runtime::Handle::try_current().ok(), closing: None }
     }
 
-    /// If this is dropped during a wait, its session counts as one of these. For a connection that is owned.
+    /// Arranges for the session to be recorded in `closing` if this value is dropped while the session waits for a
+    /// lock. Use this only for an owned connection.
     pub(crate) fn counted_in(mut self, closing: Arc<ClosingSessions>) -> Self {
         self.closing = Some(closing);
         self
@@ -154,7 +167,7 @@ impl<P: AsyncAccess> CloseOnDrop<P> {
         &self.tracker
     }
 
-    /// Disarms it: nothing is in flight any more.
+    /// Disarms the drop guard, so that the connection stays usable. Call this only when no response is outstanding.
     pub(crate) fn disarm(mut self) -> P {
         self.conn.take().expect(ARMED).conn
     }
@@ -165,11 +178,12 @@ const ARMED: &str = "armed until it is disarmed, which consumes it";
 impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
     fn drop(&mut self) {
         if let Some(mut conn) = self.conn.take() {
-            // The pool may have to replace it.
+            // Enter the runtime, because dropping the connection may make its pool open a replacement.
             let _entered = self.runtime.as_ref().map(runtime::Handle::enter);
             let closing = self.closing.as_ref().filter(|_| self.tracker.may_be_waiting());
-            // Without a statement cache, only the pool closes the socket. A waiting session would not notice that
-            // behind an unread `KILL`.
+            // If the session may be waiting and its pool closes broken connections, don't send a `KILL`. When Diesel's
+            // statement cache is disabled, `close_socket` has no effect, and the socket stays open until the pool
+            // closes it. A waiting session would not notice that close if an unread `KILL` came before it.
             let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::HeedsMark;
             mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::hang_up });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
@@ -178,21 +192,22 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
     }
 }
 
-/// Marks the connection broken if this value is dropped, with the future around it, before it is [`finished`]. An
-/// outstanding response would be taken for the next one.
+/// A drop guard that marks the connection as broken if the enclosing future is dropped before it calls [`finished`].
+/// Otherwise, the next statement would mistake an outstanding response for its own.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| status::mark_broken(conn))
 }
 
-/// Also kills the session, since a pool may ignore the mark. An outer section loses its lock, as when any section is
-/// dropped.
+/// Returns a drop guard like `poison_on_drop`, but one that also kills the session, because some pools reuse a
+/// connection that is marked as broken. An enclosing section on the same connection then loses its lock, as it does
+/// whenever an inner section is dropped.
 pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
     scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::hang_up))
 }
 
-/// Disarms it: nothing is in flight any more.
+/// Disarms the drop guard, so that the connection stays usable. Call this only when no response is outstanding.
 pub(crate) fn finished<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, response: T) -> T {
     ScopeGuard::into_inner(conn);
     response

@@ -1,22 +1,28 @@
-//! Bounds the sessions that the cancelled waits of a pool leave on the server.
+//! Limits how many sessions a pool leaves behind on the server when tasks are cancelled while they wait for a lock.
+//!
+//! Cancelling a wait closes its connection, but the session stays on the server until the server notices. If the pool
+//! replaced each such connection immediately, a flood of cancellations could exhaust the server's connections.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-/// A server checks once a second whether the client of a waiting session is still there.
+/// How long a waiting session is assumed to outlive its closed connection. The server checks once a second whether the
+/// client of a waiting session is still connected.
 pub(super) const CLOSE_DETECTION_TIME: Duration = Duration::from_millis(1200);
 
-/// How many sessions a pool may have beyond its size.
+/// The maximum number of closing sessions that a pool may have on the server in addition to its configured size.
 const MAX_CLOSING: usize = 16;
 
-/// The times at which sessions were closed that have already given their slots back to the pool.
+/// Tracks the sessions that may still exist on the server, although their connections were closed and no longer count
+/// towards the pool's size. Each entry is the time at which one connection was closed.
 #[derive(Default)]
 pub(crate) struct ClosingSessions(Mutex<Vec<Instant>>);
 
 impl ClosingSessions {
-    /// Counts one more session. Returns `false` if there are too many, so that this one has to keep its slot.
+    /// Records a session whose connection was just closed. Returns `false` if the limit has been reached. In that case,
+    /// the connection must keep its place in the pool until the server has ended the session.
     pub(super) fn try_add(&self) -> bool {
         let mut closed = self.recent();
         let has_room = closed.len() < MAX_CLOSING;
@@ -28,6 +34,7 @@ impl ClosingSessions {
         self.recent().len() >= MAX_CLOSING
     }
 
+    /// Locks the list, and removes the sessions that the server should have ended by now.
     fn recent(&self) -> MutexGuard<'_, Vec<Instant>> {
         let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         closed.retain(|time| time.elapsed() < CLOSE_DETECTION_TIME);

@@ -1,4 +1,4 @@
-//! The extension trait of async connections.
+//! The extension trait that adds lock methods to async connections.
 
 use std::{
     pin::Pin,
@@ -22,20 +22,23 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// With `impl Future`, a caller that is generic over its connection could not be spawned (rust-lang/rust#100013).
+/// The trait's methods return boxed futures. If they returned `impl Future`, an async function that is generic over its
+/// connection type could not call them and still be spawned (rust-lang/rust#100013).
 type BoxFuture<'c, T> = Pin<Box<dyn Future<Output = T> + Send + 'c>>;
 
-/// Sections on every connection of `diesel-async` to MySQL or MariaDB: plain, pooled by bb8 or deadpool, or of a
-/// manager of your own.
+/// Adds methods for running a closure under a named lock to every `diesel-async` connection to MySQL or MariaDB. This
+/// includes connections from a bb8 or deadpool pool, and connections from your own connection manager.
 ///
-/// The methods are those of the blocking [`NamedLockExt`](crate::NamedLockExt), with async closures. The closure gets
-/// the same connection. The futures are `Send` and may be dropped at any moment: see
-/// [Cancellation](crate::nonblocking#cancellation).
+/// The methods are the same as those of the blocking [`NamedLockExt`](crate::NamedLockExt), but take async closures.
+/// The closure receives the connection that holds the lock. The returned futures are `Send`, and you may drop them at
+/// any time; see [Cancellation](crate::nonblocking#cancellation).
 pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     /// Acquires the named lock, runs `work` on this connection, releases the lock, and returns what `work` returned.
     ///
-    /// Waits for the lock for at most `timeout`, which means the same on both servers, also below a second. Zero tries
-    /// once. `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
+    /// This method waits at most `timeout` for the lock. The timeout has the same meaning on MySQL and MariaDB, even if
+    /// it is less than a second. With a timeout of zero, the method tries once and does not wait.
+    ///
+    /// `name` is a `&str`, `String`, [`LockName`] or `&LockName`.
     ///
     /// ```no_run
     /// # use std::time::{Duration, Instant};
@@ -54,7 +57,8 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`.
+    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
+    /// converted with `E::from`.
     fn with_named_lock<'a, 'c, T, E, F>(
         &'c mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -72,11 +76,11 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Box::pin(async move { lock?.run(self, work).await })
     }
 
-    /// Runs `work` if the named lock is free. Does not wait: returns `Ok(None)` if another session holds it.
+    /// Runs `work` if the named lock is free. If another session holds the lock, returns `Ok(None)` without waiting.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), except [`NamedLockError::Timeout`].
+    /// Returns the same errors as [`with_named_lock`](Self::with_named_lock), except for [`NamedLockError::Timeout`].
     fn try_with_named_lock<'a, 'c, T, E, F>(
         &'c mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,
@@ -95,16 +99,17 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
     ///
-    /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) says why the order matters.
+    /// See the blocking [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) for why the order matters.
     ///
-    /// The transaction takes two round trips more, `BEGIN` and `COMMIT`.
+    /// The transaction adds two round trips to the section, one for `BEGIN` and one for `COMMIT`.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`with_named_lock`](Self::with_named_lock), and Diesel's own errors from `BEGIN` and
+    /// Returns the same errors as [`with_named_lock`](Self::with_named_lock), and also Diesel's errors from `BEGIN` and
     /// `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     fn with_named_lock_transaction<'a, 'c, T, E, F>(
         &'c mut self,
@@ -123,13 +128,15 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Box::pin(async move { lock?.run_transaction(self, work).await })
     }
 
-    /// Runs `compute` and pings the session in the same task, and returns what `compute` returns. For use inside the
-    /// closure of a section.
+    /// Runs `compute` while pinging the session from the same task, and returns the result of `compute`. Call this
+    /// method inside the closure of a section.
     ///
-    /// Pings the session at once and then every `interval`, with one round trip each. An interval below a millisecond
-    /// counts as one millisecond. `compute` must be async. What computes without awaiting belongs in `spawn_blocking`.
-    /// If the session does not respond, [`Watch::is_lost`] is true from then on, and the section returns
-    /// [`Lost`](NamedLockError::Lost).
+    /// The session is pinged immediately and then every `interval`. Each ping takes one round trip. An interval below
+    /// one millisecond is treated as one millisecond. If the session does not respond, [`Watch::is_lost`] returns
+    /// `true` from then on, and the section returns [`Lost`](NamedLockError::Lost).
+    ///
+    /// `compute` must be async, because pings can be sent only while it awaits. Move any long computation that does not
+    /// await into `spawn_blocking`.
     ///
     /// ```no_run
     /// # use std::time::{Duration, Instant};
@@ -152,12 +159,12 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
     ///
     /// # What it does not promise
     ///
-    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits).
-    /// [`Watch::silent_for`] says how long there was no response.
+    /// In a network partition, a ping fails only after its [time limit](crate::docs::nonblocking#time-limits). Until
+    /// then, you can call [`Watch::silent_for`] to find out how long the session has not responded.
     ///
     /// # Panics
     ///
-    /// Panics if `compute` panics, after the ping that is under way.
+    /// If `compute` panics, this method waits for any ping in progress and then resumes the panic.
     fn keep_alive_while<'a, 'c, T, F>(&'c mut self, interval: Duration, compute: F) -> BoxFuture<'c, T>
     where
         T: Send + 'a,
@@ -171,15 +178,16 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         })
     }
 
-    /// Checks on the server whether this session holds the named lock at this moment. One round trip.
+    /// Queries the server to check whether this session currently holds the named lock. This takes one round trip.
     ///
-    /// Use it in the closure of a section, before a step that can't be undone. It narrows the window, and does not
-    /// close it: the session may be killed right after the response.
+    /// Call this method in the closure of a section, just before a step that can't be undone. The check makes it less
+    /// likely that the step runs without the lock, but can't rule that out, because the session may be killed right
+    /// after the server has responded.
     ///
     /// # Errors
     ///
     /// Returns [`NamedLockError::InvalidName`] if the name is not valid, before any I/O. Returns
-    /// [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     fn still_holds(
         &mut self,
         name: impl TryInto<LockName, Error: Into<NamedLockError>>,

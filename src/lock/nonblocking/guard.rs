@@ -1,4 +1,4 @@
-//! The async guard: a value that holds a lock and owns the connection.
+//! The async guard, which holds a lock and owns the connection.
 
 use std::{
     fmt,
@@ -27,33 +27,37 @@ use crate::{
 
 /// A guard that holds a named lock and owns the connection.
 ///
-/// Returned by [`NamedLock::acquire`]. It dereferences to the connection, so that all of Diesel can be used on it, and
-/// also sections over other locks ([`with_named_lock`](crate::nonblocking::NamedLockExt::with_named_lock)). It may move
-/// between tasks.
+/// [`NamedLock::acquire`] returns this guard. The guard dereferences to the connection, so you can use all of Diesel on
+/// it. You can also run sections for other locks on it, with
+/// [`with_named_lock`](crate::nonblocking::NamedLockExt::with_named_lock). The guard can be moved to another task.
 ///
 /// # When it is dropped
 ///
-/// Its connection is closed, because a release can't be awaited in `drop`. So await [`release`](Self::release). When
-/// the server notices that the connection is closed, it rolls back and frees the lock: within milliseconds, or after
-/// the statement that runs. A pool opens another connection.
+/// Dropping the guard closes its connection, because `drop` can't await a release. To keep the connection, await
+/// [`release`](Self::release) instead.
+///
+/// When the server notices that the connection is closed, it rolls back any open transaction and frees the lock. The
+/// server notices within milliseconds or, if a statement is running, when that statement ends. If the connection came
+/// from a pool, the pool opens a new one.
 ///
 /// # What it does not promise
 ///
-/// [The limits of every section](crate::NamedLock::run) apply, and:
+/// The limitations of [`NamedLock::run`](crate::NamedLock::run) also apply to a guard. In addition:
 ///
-/// * A guard does not notice by itself that its lock was lost: call [`still_holds`](Self::still_holds), or use
-///   [`keep_alive`](Self::keep_alive). `release` reports the loss.
-/// * A guard that is never dropped never releases: in `mem::forget`, in a `static`, at `process::exit`. Its connection
-///   returns to no pool, so no pool gets a connection with the lock. The lock is free when the process has ended.
+/// * A guard does not notice by itself that its lock was lost, although `release` reports the loss. To find out
+///   earlier, call [`still_holds`](Self::still_holds) or use [`keep_alive`](Self::keep_alive).
+/// * A guard that is never dropped never releases its lock. This happens if you pass the guard to `mem::forget`, store
+///   it in a `static`, or call `process::exit`. The connection is then never returned to its pool, so the pool can't
+///   hand out a connection that holds the lock. The server frees the lock once the process has ended.
 #[must_use = "the lock is released when the guard is dropped, and the connection is closed"]
 pub struct NamedLockGuard<C: AnyOwnedConnection>(pub(crate) ActiveSection<Owned<C>>);
 
 impl NamedLock {
-    /// Acquires the lock and returns a guard that owns the connection: plain, from bb8's `get_owned()`, or from
-    /// deadpool.
+    /// Acquires the lock and returns a guard that owns the connection. The connection may be one that you opened
+    /// yourself, or come from bb8's `get_owned()` or from deadpool.
     ///
-    /// Use it if the lock outlives a function, or moves to another task. Otherwise prefer [`run`](Self::run): the end
-    /// of a closure can't be missed.
+    /// Use a guard if the lock must outlive a function or move to another task. Otherwise, prefer [`run`](Self::run),
+    /// because you can't forget to end a closure.
     ///
     /// ```no_run
     /// use diesel_async::{AsyncConnection, AsyncMysqlConnection, RunQueryDsl};
@@ -68,13 +72,14 @@ impl NamedLock {
     /// # }
     /// ```
     ///
-    /// If the future is dropped, the connection is closed. The server notices within a second, and no longer waits for
-    /// the lock.
+    /// If you drop the future, the connection is closed. The server notices within a second, and removes the session
+    /// from the lock's queue.
     ///
     /// # Errors
     ///
-    /// Returns [`GuardError`], which has the connection and any [`NamedLockError`] for which
-    /// [`work_ran`](NamedLockError::work_ran) is `false`. Nothing is held.
+    /// Returns a [`GuardError`] if the lock was not acquired. It contains the connection and a [`NamedLockError`],
+    /// which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`. A failed call leaves
+    /// no newly acquired lock held.
     pub fn acquire<C: AnyOwnedConnection>(
         &self,
         conn: C,
@@ -97,16 +102,17 @@ impl NamedLock {
 }
 
 impl<C: AnyOwnedConnection> NamedLockGuard<C> {
-    /// Rolls back what is open, releases the lock, awaits the server's confirmation, and returns the connection.
+    /// Rolls back any open transaction, releases the lock, waits for the server's confirmation, and returns the
+    /// connection.
     ///
     /// # Errors
     ///
-    /// Returns [`GuardError`], which has the connection and:
+    /// Returns a [`GuardError`], which contains the connection and one of these errors:
     ///
     /// * [`Lost`](NamedLockError::Lost) or [`ConnectionSwapped`](NamedLockError::ConnectionSwapped) if the lock was not
-    ///   held to the end. The session was killed, or holds nothing.
-    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was open. It was rolled back.
-    ///   The lock was held to the end.
+    ///   held until the release. The session has been killed, or no longer holds any of the guard's locks.
+    /// * [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen) if a transaction was still open. The transaction
+    ///   has been rolled back, and the lock was held until the release.
     pub async fn release(self) -> Result<C, GuardError<C>> {
         let Finished { conn: Owned(conn), section, .. } = self.0.finish(()).await;
         match section.error {
@@ -117,10 +123,10 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
 
     /// Runs `work` inside a transaction, as Diesel's `transaction` does.
     ///
-    /// In addition, a `ROLLBACK` that `KILL QUERY` has interrupted is sent again, as in
-    /// [`run_transaction`](NamedLock::run_transaction).
+    /// Unlike Diesel's method, this method retries a `ROLLBACK` that `KILL QUERY` has interrupted, as
+    /// [`run_transaction`](NamedLock::run_transaction) does.
     ///
-    /// If the future is dropped, the connection is marked broken.
+    /// If you drop the future, the connection is marked as broken.
     ///
     /// # Errors
     ///
@@ -137,36 +143,39 @@ impl<C: AnyOwnedConnection> NamedLockGuard<C> {
         async move { scope.run(pin!(transaction(self.0.conn(), work))).await }
     }
 
-    /// Checks on the server whether the session holds the lock at this moment; of several, all of them. One round trip.
+    /// Queries the server to check whether the session currently holds all of the guard's locks. This takes one round
+    /// trip.
     ///
-    /// The lock may be lost right after the response. If the future is dropped, the connection is marked broken.
+    /// Even if the result is `true`, the lock may be lost right after the server has responded. If you drop the future,
+    /// the connection is marked as broken.
     ///
     /// # Errors
     ///
-    /// Returns [`NamedLockError::Database`] if the server does not respond. Then the lock is probably lost.
+    /// Returns [`NamedLockError::Database`] if the server does not respond, in which case the lock is probably lost.
     pub fn still_holds(&mut self) -> impl Future<Output = Result<bool, NamedLockError>> + Send {
         self.0.still_holds()
     }
 
-    /// Moves the connection to a new task, which pings it at once and then every `interval`. That keeps the session
-    /// from being idle for too long, and notices the loss of the lock.
+    /// Moves the connection to a new task, which pings the session immediately and then every `interval`. The pings
+    /// keep the session from being idle for too long, and detect the loss of the lock.
     ///
-    /// A third of the time that the session may be idle leaves room for a late ping. An interval above zero and below a
-    /// millisecond counts as one millisecond. Costs one round trip, which reads the session's `wait_timeout`.
+    /// A good interval is a third of the time that the session may be idle, which leaves room for a late ping. A
+    /// non-zero interval below one millisecond is treated as one millisecond. This method takes one round trip, to read
+    /// the session's `wait_timeout`.
     ///
     /// # Errors
     ///
-    /// Returns [`KeepAliveError`], which has the guard, if `interval` is zero or not less than the session's
-    /// `wait_timeout`, or if the server does not respond to the query for it.
+    /// Returns a [`KeepAliveError`] if `interval` is zero, if `interval` is not less than the session's `wait_timeout`,
+    /// or if the query for `wait_timeout` fails. The error contains the guard.
     ///
     /// # Panics
     ///
-    /// Panics if it is called outside a runtime of tokio.
+    /// Panics if called outside a tokio runtime.
     pub async fn keep_alive(self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>> {
         keep_alive::keep_alive(self, interval).await
     }
 
-    /// Returns the names, each once, in the order in which they were acquired.
+    /// Returns the lock names without duplicates, in the order in which they were acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
         self.0.locks().as_slice()

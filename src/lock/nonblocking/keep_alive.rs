@@ -1,4 +1,5 @@
-//! Keeps a session alive, for a guard or during a future, and notices the loss of its lock.
+//! Pings an async session, to keep the session alive and to detect the loss of its lock. The pings run either in a
+//! separate task for the lifetime of a `WatchedGuard`, or alongside a future in the caller's task (`keep_alive_while`).
 
 use std::{
     fmt,
@@ -33,46 +34,50 @@ use crate::{
     session::ConnectionId,
 };
 
-/// A guard whose connection is pinged by a task, so that the lock is kept and its loss is noticed.
+/// A guard whose connection is pinged by a background task, to keep the session alive and to detect the loss of the
+/// lock.
 ///
-/// Returned by [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive). The connection can't be
-/// used until [`into_guard`](Self::into_guard) returns the guard.
+/// [`NamedLockGuard::keep_alive`](crate::nonblocking::NamedLockGuard::keep_alive) returns this type. You can't use the
+/// connection until you get the original guard back with [`into_guard`](Self::into_guard).
 ///
-/// A ping checks whether the session holds its locks, in one round trip. If `KILL QUERY` interrupts it, it is sent
-/// again.
+/// Each ping takes one round trip, and checks whether the session still holds its locks. A ping that `KILL QUERY`
+/// interrupts is retried.
 ///
 /// # When the lock is lost
 ///
-/// [`is_lost`](Self::is_lost) is `true` from then on, and the guard is released as
-/// [`Lost`](crate::NamedLockError::Lost), even if the session turns out to live. The loss is noticed
+/// Once a loss has been noticed, [`is_lost`](Self::is_lost) always returns `true`. Releasing the guard then fails with
+/// [`Lost`](crate::NamedLockError::Lost), even if the session turns out to be alive. How soon a loss is noticed depends
+/// on its cause:
 ///
-/// * within one interval, if the session was killed, the server has ended, or the connection was closed;
-/// * in a network partition, when a ping reaches its [time limit](crate::docs::nonblocking#time-limits), and at the
-///   latest when the server may give the lock to another session: after the [idle
-///   limit](crate::docs::guards#the-idle-limit), or else the session's `wait_timeout`.
+/// * If the session was killed, the server has shut down, or the connection was closed, the loss is noticed within one
+///   ping interval.
+/// * In a network partition, the loss is noticed when a ping reaches its [time
+///   limit](crate::docs::nonblocking#time-limits). At the latest, the lock counts as lost when the server may grant it
+///   to another session. That is after the [idle limit](crate::docs::guards#the-idle-limit), or after the session's
+///   `wait_timeout` if there is no idle limit.
 ///
 /// # When it is dropped
 ///
-/// The pings stop, and after the ping that is under way, their task drops the guard, which closes its connection. On a
-/// `current_thread` runtime, that task runs only while the runtime does. Await [`into_guard`](Self::into_guard) and a
-/// release instead.
+/// Dropping a `WatchedGuard` stops the pings. The background task finishes any ping in progress and then drops the
+/// inner guard, which closes the connection. On a `current_thread` runtime, this happens only while the runtime is
+/// running. Instead of dropping a `WatchedGuard`, await [`into_guard`](Self::into_guard) and then release the guard.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct WatchedGuard<G> {
     watch: Arc<Watch>,
     loss: Arc<Notify>,
     names: Names,
     connection_id: ConnectionId,
-    /// Dropped to stop the pings.
+    /// Dropping this sender tells the ping task to stop.
     stop_sender: oneshot::Sender<()>,
     task: JoinHandle<G>,
 }
 
-/// A guard that can be watched.
+/// A guard that `keep_alive` can turn into a `WatchedGuard`.
 pub(crate) trait Watchable: DerefMut<Target: AnyOwnedConnection> + Send + Sized + 'static {
     fn active(&mut self) -> &mut ActiveSection<Owned<Self::Target>>;
 }
 
-/// Moves the guard into a task that pings it.
+/// Moves the guard to a new task, which pings the session every `interval`.
 pub(crate) async fn keep_alive<G: Watchable>(
     mut guard: G,
     interval: Duration,
@@ -87,13 +92,16 @@ pub(crate) async fn keep_alive<G: Watchable>(
     Ok(WatchedGuard { watch, loss, names, connection_id, stop_sender, task })
 }
 
+/// Pings the guard's session until the sender of `stop_receiver` is dropped, and then returns the guard. If the lock is
+/// lost, the pings end early, and the session is killed before the guard is returned.
 async fn ping_until_stopped<G: Watchable>(
     mut guard: G,
     watch: Arc<Watch>,
     interval: Duration,
     mut stop_receiver: oneshot::Receiver<()>,
 ) -> G {
-    // Also if a ping panics: then the pings have ended.
+    // Mark the lock as lost unless the loop is stopped normally. That includes a panic during a ping, because no
+    // further pings would be sent.
     let mark_lost_on_drop = scopeguard::guard(watch.clone(), |watch| watch.mark_lost());
     let mut is_stopped = false;
     while ping_once(&mut guard, &watch).await {
@@ -107,7 +115,8 @@ async fn ping_until_stopped<G: Watchable>(
         }
     }
     drop(mark_lost_on_drop);
-    // Later, a `KILL` is less likely to fail.
+    // The lock is lost, so the session must be killed. Wait for the request to stop first, because a later `KILL` is
+    // less likely to fail.
     if !is_stopped {
         let _ = stop_receiver.await;
     }
@@ -115,22 +124,24 @@ async fn ping_until_stopped<G: Watchable>(
     guard
 }
 
+/// Sends one ping and records the response. Returns `false` if the lock now counts as lost.
 async fn ping_once<G: Watchable>(guard: &mut G, watch: &Watch) -> bool {
     let sent = watch.elapsed();
     watch.record_response(sent, guard.active().still_holds().await)
 }
 
 impl<G> WatchedGuard<G> {
-    /// Returns whether the lock is lost: a ping has failed, or none got a response for as long as the session's
-    /// `wait_timeout`. Once `true`, it stays `true`.
+    /// Returns whether the lock counts as lost. That is the case if a ping has failed, or if no ping has received a
+    /// response for as long as the session's `wait_timeout`. Once this method has returned `true`, it always returns
+    /// `true`.
     ///
-    /// Does no I/O, so `false` may be one interval old.
+    /// This method does no I/O, so a result of `false` may be out of date by one ping interval.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.watch.is_lost()
     }
 
-    /// Waits until the lock is lost. The future may be dropped, and the method called again.
+    /// Waits until the lock is lost. This method is cancel safe: you can drop the future and call the method again.
     pub async fn lost(&self) {
         loop {
             let mut loss = pin!(self.loss.notified());
@@ -148,7 +159,7 @@ impl<G> WatchedGuard<G> {
         self.watch.silent_for()
     }
 
-    /// Returns for how long the lock has been known to be lost. `None` if it is not lost.
+    /// Returns how long ago the loss of the lock was noticed, or `None` if the lock does not count as lost.
     #[must_use]
     pub fn lost_for(&self) -> Option<Duration> {
         self.watch.lost_for()
@@ -166,15 +177,16 @@ impl<G> WatchedGuard<G> {
         self.connection_id
     }
 
-    /// Stops the pings and returns the guard, even if its lock is lost: releasing it then returns the error.
+    /// Stops the pings and returns the guard. You get the guard even if its lock was lost, in which case releasing the
+    /// guard returns the error.
     ///
-    /// Awaits the response to a ping that is under way, for its [time limit](crate::docs::nonblocking#time-limits) and
-    /// one more second.
+    /// If a ping is in progress, this method waits for its response, for at most the ping's
+    /// [time limit](crate::docs::nonblocking#time-limits) plus one second.
     ///
     /// # Panics
     ///
-    /// Panics if a hook of the application (Diesel's `Instrumentation`) panicked in a ping, or if the runtime of the
-    /// pings has been shut down. The guard was dropped at that moment.
+    /// Panics if your `Instrumentation` hook panicked during a ping, or if the runtime that ran the pings has been shut
+    /// down. In both cases, the guard was already dropped when that happened.
     pub async fn into_guard(self) -> G {
         drop(self.stop_sender);
         match self.task.await {
@@ -197,7 +209,7 @@ impl<G> fmt::Debug for WatchedGuard<G> {
     }
 }
 
-/// Pings the connection while `compute` runs, both in this task.
+/// Pings the connection while `compute` runs. The pings and `compute` both run in the current task.
 pub(crate) async fn keep_alive_while<C, T>(
     conn: &mut C,
     interval: Duration,
@@ -220,7 +232,8 @@ where
     value.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// Never returns before `computed` is notified.
+/// Pings the connection until `computed` is notified. Even if the lock is lost, this function does not return before
+/// that notification, because the caller keeps polling it until the computation has finished.
 async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Duration, computed: &Notify) {
     let mut is_computed = false;
     loop {
@@ -230,7 +243,8 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
         if !watch.record_response(sent, finished(pinged, response)) {
             watch.mark_lost();
             status::mark_broken(conn);
-            // If the ping was only interrupted, the release could succeed, although the loss was reported.
+            // Kill the session. If the ping was only interrupted, the session is still alive, and the release could
+            // succeed even though we have reported a loss.
             kill_own::<Nonblocking, C>(conn).await;
             if !is_computed {
                 computed.notified().await;
@@ -238,7 +252,8 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
             return;
         }
         is_computed = timeout(interval, computed.notified()).await.is_ok();
-        // A loss by silence, which the computation may have seen, is handled after one more ping.
+        // The lock may count as lost because no ping succeeded for too long, and the computation may have seen that. In
+        // that case, go round the loop once more, so that the code above kills the session.
         if is_computed && !watch.is_lost() {
             return;
         }

@@ -1,4 +1,16 @@
-//! The description of a lock, for async connections.
+//! Sections on async connections.
+//!
+//! This file defines the async [`NamedLock`], which wraps `crate::NamedLock` so that its methods can have the same
+//! names as the blocking ones. The modules `ext`, `section`, `guard`, `keep_alive` and `transaction` have the same jobs
+//! as in `lock::blocking`.
+//!
+//! The main difference from the blocking code is that `Drop` can't await a release. That has two consequences:
+//!
+//! * A panic of the closure is caught (see `work`), so that the section can await the release before it resumes the
+//!   panic.
+//! * If the future of a section is dropped, the connection is closed, which makes the server free the locks (see
+//!   `cancel`). A session that is waiting for a lock outlives its closed connection by up to a second, so `closing`
+//!   limits how many such sessions a pool can leave behind.
 
 pub(crate) mod cancel;
 pub(crate) mod closing;
@@ -24,9 +36,11 @@ use crate::{
     time::Timeout,
 };
 
-/// A description of a named lock, or of several, with options: [`NamedLock`](crate::NamedLock) for async connections.
+/// Describes a named lock, or a set of named locks, together with options such as the timeout. This is the async
+/// version of [`NamedLock`](crate::NamedLock).
 ///
-/// The options are documented there, and are the same here. The two types convert into each other by `From`.
+/// The options are the same as those of the blocking [`NamedLock`](crate::NamedLock), which documents them in full. You
+/// can convert between the two types with `From`.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -62,7 +76,7 @@ impl NamedLock {
         lock::NamedLock::new(name).map(Self)
     }
 
-    /// Creates a lock for a `static`, with a name that is checked at compile time, like
+    /// Creates a lock that can be stored in a `static`, where its name is checked at compile time. See
     /// [`NamedLock::from_static`](crate::NamedLock::from_static).
     ///
     /// # Panics
@@ -72,7 +86,7 @@ impl NamedLock {
         Self(lock::NamedLock::from_static(name))
     }
 
-    /// Creates a lock over several names, like [`NamedLock::all_of`](crate::NamedLock::all_of).
+    /// Creates a lock that consists of several named locks, like [`NamedLock::all_of`](crate::NamedLock::all_of).
     ///
     /// # Errors
     ///
@@ -84,28 +98,30 @@ impl NamedLock {
         lock::NamedLock::all_of(names).map(Self)
     }
 
-    /// Sets how long to wait, like [`NamedLock::timeout`](crate::NamedLock::timeout). Defaults to
+    /// Sets how long a section waits for the lock, like [`NamedLock::timeout`](crate::NamedLock::timeout). Defaults to
     /// [`Self::DEFAULT_TIMEOUT`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Timeout::After(timeout);
         self
     }
 
-    /// Tries once and does not wait, like [`NamedLock::no_wait`](crate::NamedLock::no_wait).
+    /// Makes a section try to acquire the lock once, without waiting, like
+    /// [`NamedLock::no_wait`](crate::NamedLock::no_wait).
     pub const fn no_wait(self) -> Self {
         self.timeout(Duration::ZERO)
     }
 
-    /// Waits until the lock is free, like [`NamedLock::wait_forever`](crate::NamedLock::wait_forever).
+    /// Makes a section wait for the lock without a timeout, like
+    /// [`NamedLock::wait_forever`](crate::NamedLock::wait_forever).
     ///
-    /// To notice a dead connection, it queues again on the server every 30 seconds. A wait with a timeout keeps its
-    /// place.
+    /// To detect a dead connection, the section restarts its wait every 30 seconds, and so loses its place in the
+    /// server's queue. A wait with a timeout is not restarted in this way, and keeps its place.
     pub const fn wait_forever(mut self) -> Self {
         self.0.timeout = Timeout::Never;
         self
     }
 
-    /// Allows the section inside another section over the same lock, like
+    /// Allows a section to run inside another section that holds the same lock, like
     /// [`NamedLock::reentrant`](crate::NamedLock::reentrant).
     pub const fn reentrant(mut self) -> Self {
         self.0.reentrant = true;
@@ -118,7 +134,7 @@ impl NamedLock {
         self
     }
 
-    /// Returns the names, each once, in the order in which they are acquired.
+    /// Returns the lock names without duplicates, in the order in which they are acquired.
     #[must_use]
     pub fn names(&self) -> &[LockName] {
         self.0.names()
@@ -126,13 +142,13 @@ impl NamedLock {
 
     /// Acquires the lock on `conn`, runs `work` on it, releases the lock, and returns what `work` returned.
     ///
-    /// [`NamedLock::run`](crate::NamedLock::run) says what is promised and what is not. If the future is dropped, see
-    /// [Cancellation](crate::nonblocking#cancellation).
+    /// See the blocking [`NamedLock::run`](crate::NamedLock::run) for the guarantees and limitations of a section. See
+    /// [Cancellation](crate::nonblocking#cancellation) for what happens if you drop the future.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Otherwise returns any [`NamedLockError`], converted by `E::from`. Its documentation
-    /// says for which variants `work` has run.
+    /// If `work` returns an error, this method returns that error. Otherwise, it can return any [`NamedLockError`],
+    /// converted with `E::from`. The documentation of `NamedLockError` says for each variant whether `work` has run.
     pub fn run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
@@ -150,9 +166,11 @@ impl NamedLock {
         async move { section.await?.into_result() }
     }
 
-    /// Like [`run`](Self::run), for a connection inside a value of your own. `work` gets that value.
+    /// Runs a section like [`run`](Self::run), on a connection that is wrapped in your own type. `work` receives
+    /// `outer` instead of the connection.
     ///
-    /// [`NamedLock::run_within`](crate::NamedLock::run_within) says what `to_connection` must do.
+    /// See the blocking [`NamedLock::run_within`](crate::NamedLock::run_within) for the requirements on
+    /// `to_connection`.
     ///
     /// ```no_run
     /// # use diesel::QueryResult;
@@ -173,7 +191,7 @@ impl NamedLock {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run).
+    /// Returns the same errors as [`run`](Self::run).
     pub fn run_within<'a, 'o, O, C, T, E, G, F>(
         &self,
         outer: &'o mut O,
@@ -200,12 +218,12 @@ impl NamedLock {
         }
     }
 
-    /// Runs `work` if the lock is free. Does not wait, whatever the timeout: returns `Ok(None)` if another session
-    /// holds the lock.
+    /// Runs `work` if the lock is free, and returns `Ok(None)` if another session holds the lock. This method never
+    /// waits for the lock, regardless of the [`timeout`](Self::timeout).
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run), except [`NamedLockError::Timeout`].
+    /// Returns the same errors as [`run`](Self::run), except for [`NamedLockError::Timeout`].
     pub fn try_run<'a, 'c, C, T, E, F>(
         &self,
         conn: &'c mut C,
@@ -231,15 +249,16 @@ impl NamedLock {
 
     /// Acquires the lock, begins a transaction, runs `work`, commits, and releases the lock, in this order.
     ///
-    /// [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) says why the order matters.
+    /// See the blocking [`NamedLock::run_transaction`](crate::NamedLock::run_transaction) for why the order matters.
     ///
-    /// The transaction takes two round trips more, `BEGIN` and `COMMIT`.
+    /// The transaction adds two round trips to the section, one for `BEGIN` and one for `COMMIT`.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`run`](Self::run), and Diesel's own errors from `BEGIN` and `COMMIT`.
+    /// Returns the same errors as [`run`](Self::run), and also Diesel's errors from `BEGIN` and `COMMIT`.
     ///
-    /// [`Lost`](NamedLockError::Lost) comes **after a successful commit**, so a retry would write twice. See
+    /// If this method returns [`Lost`](NamedLockError::Lost), **the transaction has already been committed**, so a
+    /// retry would write the data twice. See
     /// [what is written after an error](crate::docs::transactions#what-is-written-after-an-error).
     pub fn run_transaction<'a, 'c, C, T, E, F>(
         &self,
@@ -257,12 +276,13 @@ impl NamedLock {
         self.run(conn, async move |conn: &mut C| transaction(conn, work).await)
     }
 
-    /// Runs a closure that may return any type. You get its value even if the lock was lost. Otherwise like
-    /// [`run`](Self::run).
+    /// Runs a section like [`run`](Self::run), but with a closure that may return any type. The returned [`Section`]
+    /// contains the closure's value even if the lock was lost.
     ///
     /// # Errors
     ///
-    /// Returns an error only if `work` has not run. [`Section::error`] has what went wrong later.
+    /// Returns an error only if the closure has not run. An error that occurs after the closure has started is reported
+    /// in [`Section::error`].
     pub fn section<'a, 'c, C, T, F>(
         &self,
         conn: &'c mut C,

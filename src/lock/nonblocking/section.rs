@@ -1,4 +1,5 @@
-//! A section on an async connection, also if the closure panics or the future is dropped.
+//! Acquires and releases the locks of a section on an async connection. The locks are freed even if the closure panics
+//! or the future is dropped.
 
 use std::{
     panic::resume_unwind,
@@ -23,28 +24,30 @@ use crate::{
     session::ConnectionId,
 };
 
-/// A section whose locks are held, on a connection that it borrows or owns. It must be finished.
+/// A section that holds its locks, on a connection that it borrows or owns. The caller must end the section explicitly,
+/// for example with `finish`. Dropping an `ActiveSection` closes its connection.
 pub(crate) struct ActiveSection<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     waited: Duration,
     granted: Instant,
 }
 
-/// A section that has ended.
+/// The connection and the outcome of a section that has ended.
 pub(crate) struct Finished<P, T> {
     pub(crate) conn: P,
     pub(crate) section: Section<T>,
-    /// The session, which may still be at a statement of the closure.
+    /// Whether the crate killed the session. A killed session may still be executing one of the closure's statements.
     pub(crate) was_killed: bool,
 }
 
-/// A section that did not begin.
+/// The error of a failed attempt to acquire the locks, together with the connection. Dropping this value closes the
+/// connection, so take the connection out with `into_parts`.
 pub(crate) struct AcquireFailure<P: AsyncAccess> {
     armed: CloseOnDrop<P>,
     error: NamedLockError,
 }
 
-/// Acquires the locks.
+/// Acquires the locks and starts a section.
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(crate) async fn begin<P: AsyncAccess>(
     conn: P,
@@ -54,6 +57,7 @@ pub(crate) async fn begin<P: AsyncAccess>(
     begin_on(CloseOnDrop::new(Closable::new(conn), LockTracker::new(names)), request).await
 }
 
+/// Acquires the locks like `begin`, on a connection that the caller has already wrapped in a `CloseOnDrop`.
 #[allow(clippy::result_large_err, reason = "`Ok` holds the connection too, so a box would save little")]
 pub(crate) async fn begin_on<P: AsyncAccess>(
     mut armed: CloseOnDrop<P>,
@@ -78,7 +82,8 @@ impl<P: AsyncAccess> AcquireFailure<P> {
         (self.armed.disarm(), self.error)
     }
 
-    /// Adds the holder of the lock to a timeout, if the server says who it is.
+    /// If the error is a `Timeout`, queries the server for the session that holds the lock and adds that session to the
+    /// error.
     pub(crate) async fn with_holder(mut self) -> Self {
         if let NamedLockError::Timeout { name, holder, .. } = &mut self.error {
             let (conn, _) = self.armed.parts();
@@ -89,6 +94,7 @@ impl<P: AsyncAccess> AcquireFailure<P> {
 }
 
 impl<P: AsyncAccess> ActiveSection<P> {
+    /// Runs `work` and then releases the locks. If `work` panics, the panic is resumed after the release.
     pub(crate) async fn run<T, F>(mut self, work: F) -> Section<T>
     where
         T: Send,
@@ -104,7 +110,8 @@ impl<P: AsyncAccess> ActiveSection<P> {
         }
     }
 
-    /// A section inside this one, over the same locks, as a re-entrant one. It needs no query.
+    /// Returns a nested section that uses this section's locks without releasing them, like a re-entrant section. No
+    /// query is needed to start it.
     #[cfg(feature = "job")]
     pub(crate) fn inside(&mut self) -> ActiveSection<Reborrowed<'_, P>> {
         let waited = self.waited;
@@ -125,7 +132,8 @@ impl<P: AsyncAccess> ActiveSection<P> {
         self.armed.parts().0.conn.outer()
     }
 
-    /// Returns the scope in which to use the connection while the locks are held.
+    /// Returns the `IdleScope` in which to run futures that use this section's connection. Inside that scope, the time
+    /// limits of the crate's statements take the section's idle limit into account.
     pub(crate) fn idle_scope(&mut self) -> IdleScope {
         let limit = self.tracker().idle_limit;
         IdleScope::new(self.conn(), limit)
@@ -139,7 +147,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         self.armed.tracker().session()
     }
 
-    /// Whether this session holds every lock.
+    /// Queries the server to check whether this session still holds all of the locks.
     pub(crate) async fn still_holds(&mut self) -> Result<bool, NamedLockError> {
         let scope = self.idle_scope();
         let (conn, tracker) = self.armed.parts();
@@ -148,7 +156,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         Ok(finished(conn, holds)?)
     }
 
-    /// Kills the session, so that its release returns `Lost`.
+    /// Kills the session, so that releasing the section's locks later returns `Lost`.
     pub(crate) async fn kill(&mut self) {
         kill_own::<Nonblocking, _>(self.armed.parts().0).await;
         self.armed.parts().1.set_killed();
@@ -158,29 +166,31 @@ impl<P: AsyncAccess> ActiveSection<P> {
         self.waited
     }
 
-    /// As far as Diesel knows.
+    /// Returns whether Diesel considers the connection to be outside any transaction. Diesel does not see a transaction
+    /// that was begun with raw SQL.
     pub(crate) fn has_no_transaction(&mut self) -> bool {
         matches!(status::depth(self.conn()), Ok(0))
     }
 
-    /// Whether the server says that the locks are held.
+    /// Returns whether the server confirms that this session holds the locks.
     pub(crate) async fn is_confirmed(&mut self) -> bool {
         let (conn, tracker) = self.armed.parts();
         tracker.is_confirmed::<Nonblocking, _>(conn).await
     }
 
-    /// Ends the section without a release. The locks are kept for the next section on this connection.
+    /// Ends the section without releasing its locks, so that the next section on this connection can take them over.
     pub(crate) fn keep<T>(self, value: T) -> (Section<T>, CloseOnDrop<P>) {
         let (waited, held, tracker) = (self.waited, self.granted.elapsed(), self.armed.tracker());
         log_line::kept(tracker, waited, held);
         (Section { value, waited, held, error: None }, self.armed)
     }
 
-    /// Continues with locks that are already held.
+    /// Starts a section with locks that the session already holds.
     pub(crate) fn resume(armed: CloseOnDrop<P>, waited: Duration) -> Self {
         Self { armed, waited, granted: Instant::now() }
     }
 
+    /// Releases the locks, restores the session's timeouts, and logs the end of the section.
     pub(crate) async fn finish<T>(mut self, value: T) -> Finished<P, T> {
         let (waited, granted, scope) = (self.waited, self.granted, self.idle_scope());
         let (conn, tracker) = self.armed.parts();

@@ -1,4 +1,4 @@
-//! A transaction whose rollback may be interrupted.
+//! Runs a transaction, and recovers if its `COMMIT` fails or its `ROLLBACK` is interrupted.
 
 use diesel::result::{Error, QueryResult};
 use diesel_async::TransactionManager;
@@ -10,17 +10,19 @@ use crate::{
     section::queries::{roll_back_plainly, roll_back_refused},
 };
 
-/// Runs `work` inside a transaction, like Diesel's `transaction`. But Diesel does not repeat a `ROLLBACK` that
-/// `KILL QUERY` has interrupted, and treats the connection as broken.
+/// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
+/// interrupted. Diesel does not retry the `ROLLBACK`, and treats the connection as broken instead.
 ///
-/// If the future is dropped, except by a panic, the connection is marked broken: the transaction is still open, and a
-/// response may be outstanding.
+/// If the future is dropped for any reason other than a panic, the connection is marked as broken. The transaction is
+/// still open in that case, and a response from the server may be outstanding.
 ///
 /// # Errors
 ///
-/// Returns the error of `work`, also if the rollback fails: the release of the section's lock reports that. Returns
-/// Diesel's error if `BEGIN` or `COMMIT` fails, or if a savepoint stays, because the transaction around it may commit
-/// what `work` has written.
+/// Returns the error of `work`, even if the rollback then fails. The failed rollback is reported later, when the
+/// section releases its lock.
+///
+/// Returns Diesel's error if `BEGIN` or `COMMIT` fails. Also returns Diesel's error if a savepoint could not be rolled
+/// back, because the enclosing transaction might then commit what `work` has written.
 pub(crate) async fn transaction<C, T, E, F>(conn: &mut C, work: F) -> Result<T, E>
 where
     C: AnyConnection,
@@ -28,7 +30,8 @@ where
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // Not after a panic: the release of the section's lock then rolls back.
+    // Mark the connection as broken if this future is dropped, but not if it panics. After a panic, the section rolls
+    // back the transaction when it releases its lock.
     let mut conn = scopeguard::guard_on_success(conn, status::mark_broken);
     let done = run(&mut **conn, work).await;
     ScopeGuard::into_inner(conn);
@@ -42,7 +45,8 @@ where
     E: From<Error> + Send,
     for<'r> F: AsyncFnOnce(&'r mut C) -> Result<T, E> + AsyncWork<&'r mut C, Result<T, E>, Future: Send> + Send,
 {
-    // After a transaction's own statement was dropped, Diesel's next one would panic in a debug build.
+    // Fail early if the connection is broken. If an earlier `BEGIN`, `COMMIT` or `ROLLBACK` was cancelled, Diesel would
+    // panic on the next such statement in a debug build.
     status::depth(conn)?;
     C::TransactionManager::begin_transaction(conn).await?;
     match work(&mut *conn).await {
@@ -61,7 +65,7 @@ where
     }
 }
 
-/// Returns an error only if a savepoint stays.
+/// Rolls back the innermost transaction or savepoint. Returns an error only if a savepoint could not be rolled back.
 async fn roll_back<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     let Ok(depth) = status::depth(conn) else { return Ok(()) };
     let Err(interruption) = C::TransactionManager::rollback_transaction(conn).await else { return Ok(()) };

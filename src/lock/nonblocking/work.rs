@@ -1,4 +1,4 @@
-//! The closure of an async section.
+//! The trait bound for the closure of an async section, and a helper that catches the closure's panics.
 
 use std::{
     any::Any,
@@ -8,10 +8,11 @@ use std::{
     task::Poll,
 };
 
-/// An async closure whose future can be named, so that it can be required to be `Send`.
+/// An async closure whose future has a nameable type, so that a bound can require the future to be `Send`.
 ///
-/// Implemented for every `async |conn| …`. There is nothing to implement by hand. It is the bound for a helper that
-/// passes a closure on to a section: see [the guide](crate::docs::nonblocking#helpers-that-take-a-closure).
+/// This trait is implemented for every closure of the form `async |conn| …`, so you never implement it yourself. Use it
+/// as a bound if you write a helper function that passes a closure on to a section.
+/// [The guide](crate::docs::nonblocking#helpers-that-take-a-closure) has an example.
 pub trait AsyncWork<A, T>: AsyncFnOnce(A) -> T + FnOnce(A) -> <Self as AsyncWork<A, T>>::Future {
     /// The future that the closure returns.
     type Future: Future<Output = T>;
@@ -25,11 +26,12 @@ where
     type Future = Fut;
 }
 
-/// Runs a future to its end or to its panic, so that something can be awaited after both.
+/// Runs a future and catches its panic, so that the caller can await a clean-up step whether or not the future
+/// panicked.
 ///
-/// The future is boxed, because each level of nested sections would otherwise make the outermost future four times as
-/// large. Its type is erased, because the proof of `Send` would otherwise descend through every level and exceed the
-/// recursion limit.
+/// The future is boxed, because otherwise each level of nested sections would make the outermost future four times as
+/// large. The future's type is erased, because otherwise the compiler would have to look through every level to prove
+/// `Send`, and would exceed its recursion limit.
 pub(crate) fn caught<'a, T>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
