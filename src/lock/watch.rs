@@ -42,14 +42,14 @@ pub struct Watch {
     /// The callback to run when the lock is lost. The mutex is also the one that `loss_signal` waits on.
     on_loss: Mutex<Option<Callback>>,
     loss_signal: Condvar,
-    /// Describes the watched lock or job in log messages.
-    log_label: String,
+    /// The name under which the watched lock or job appears in log messages.
+    name: String,
 }
 
 impl Watch {
     /// Creates a watch that measures silence from `start`. `start` must be a time before the session's latest response,
     /// so that the watch never underestimates how long the session has been idle.
-    pub(crate) fn new(start: Instant, max_silence: Duration, log_label: String) -> Self {
+    pub(crate) fn new(start: Instant, max_silence: Duration, name: String) -> Self {
         let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
         Self {
             start,
@@ -58,7 +58,7 @@ impl Watch {
             max_silence,
             on_loss: Mutex::default(),
             loss_signal: Condvar::new(),
-            log_label,
+            name,
         }
     }
 
@@ -170,11 +170,11 @@ impl Watch {
                 return true;
             }
             Ok(true) => {
-                warn!(target: TARGET, "{}: the response to a ping came too late, so the lock counts as lost", self.log_label)
+                warn!(target: TARGET, "{}: the response to a ping came too late, so the lock counts as lost", self.name)
             }
-            Ok(false) => warn!(target: TARGET, "{}: a ping found that the lock is not held any more", self.log_label),
+            Ok(false) => warn!(target: TARGET, "{}: a ping found that the lock is not held any more", self.name),
             Err(error) => {
-                warn!(target: TARGET, "{}: a ping failed, so the lock counts as lost: {error}", self.log_label)
+                warn!(target: TARGET, "{}: a ping failed, so the lock counts as lost: {error}", self.name)
             }
         }
         false
@@ -207,7 +207,7 @@ impl Watch {
     /// panic, and a second one would then abort the process.
     fn run_callback(&self, callback: Callback) {
         if catch_unwind(AssertUnwindSafe(callback)).is_err() {
-            warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.log_label);
+            warn!(target: TARGET, "{}: the callback on the loss of the lock panicked", self.name);
         }
     }
 
