@@ -1,4 +1,4 @@
-//! `break`.
+//! The subcommand `break`, which kills the session that holds a lock.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -29,10 +29,11 @@ pub async fn break_lock(options: &BreakOptions) -> Result<u8, Failure> {
         if !ask_confirmation(&session)? {
             return nothing_done("nothing was done");
         }
-        // The confirmation may have taken longer than a session may be idle.
+        // Reconnect, because the server may have closed the idle connection while we waited for the user's
+        // confirmation.
         conn = address.connect().await?;
     }
-    // Nobody else: the lock may have passed on.
+    // Kill only the session that we found above. Another session may have acquired the lock in the meantime.
     if !kill_holder(&mut conn, name, session.connection_id).await.map_err(Failure::unavailable)? {
         return nothing_done(&format!("connection {} no longer holds `{name}`", session.connection_id));
     }

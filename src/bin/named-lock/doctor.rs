@@ -1,4 +1,4 @@
-//! `doctor`.
+//! The subcommand `doctor`, which checks whether named locks are safe on a server.
 
 use diesel_named_lock::nonblocking::operator::{Severity, named_locks, server_report};
 use serde_json::json;
@@ -15,7 +15,7 @@ pub async fn doctor(options: &DoctorOptions) -> Result<u8, Failure> {
     match examine(options).await {
         Ok(status) => Ok(status),
         Err(failure) => {
-            // On standard output: there a monitor looks for it.
+            // Print the error to standard output, because monitoring systems read a check's result from there.
             let text = one_line(&failure.text);
             print(match options.json {
                 true => format!("{:#}\n", json!({ "status": "unknown", "error": text })),

@@ -1,5 +1,4 @@
-//! Why the program ends without having done what was asked. It rewords those errors of the library that give advice for
-//! Rust code.
+//! The error type of the program. Its conversions reword the library errors whose advice is meant for Rust programmers.
 
 use std::fmt::Display;
 
@@ -7,6 +6,7 @@ use diesel_named_lock::{LockName, NamedLockError, job::JobError};
 
 use crate::{exit_status, output::print_stderr};
 
+/// The message and the exit status with which the program ends when it can't do what the user asked for.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {

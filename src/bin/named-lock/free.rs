@@ -1,4 +1,4 @@
-//! The message for a lock that is free.
+//! Builds the message that `holder` and `break` print for a lock that is free.
 
 use diesel_async::AsyncMysqlConnection;
 use diesel_named_lock::{
@@ -11,7 +11,10 @@ use diesel_named_lock::{
 
 use crate::failure::Failure;
 
-/// The permits of this name, or its shared lock, may be held nevertheless: each has a name of its own.
+/// Returns the message that the lock `name` is free.
+///
+/// Permits and shared locks use derived names on the server, such as `mail:permit#2`, so they can be held while `name`
+/// itself is free. The message also lists the holders of those locks.
 pub async fn describe_free_lock(conn: &mut AsyncMysqlConnection, name: &LockName) -> Result<String, Failure> {
     let base_name =
         [":permit", ":shared"].iter().find_map(|kind| name.as_str().strip_suffix(kind)).unwrap_or(name.as_str());
@@ -21,7 +24,7 @@ pub async fn describe_free_lock(conn: &mut AsyncMysqlConnection, name: &LockName
     for (what, lock) in
         [(format!("permits of `{base_name}` are"), permits), (format!("the shared lock `{base_name}` is"), shared)]
     {
-        // The name of a plain lock may be too long for these.
+        // The name may be too long for permits or for a shared lock, which both append a suffix.
         let Ok(lock) = lock else { continue };
         let holders = operator::holders(conn, &lock).await.map_err(Failure::unavailable)?;
         if !holders.is_empty() {

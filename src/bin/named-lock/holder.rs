@@ -1,4 +1,4 @@
-//! `holder`.
+//! The subcommand `holder`, which prints the session that holds a lock.
 
 use diesel_named_lock::nonblocking::operator;
 

@@ -1,4 +1,4 @@
-//! `init`.
+//! The subcommand `init`, which prints or applies the SQL of the library's migrations.
 
 use std::time::Duration;
 
@@ -29,12 +29,15 @@ pub async fn init(options: &InitOptions) -> Result<u8, Failure> {
     Ok(exit_status::OK)
 }
 
-/// Records nothing in Diesel's table of migrations, where unknown versions would break an application's
-/// `diesel migration redo --all`. An application that ships these migrations repeats them without effect, and records
-/// them itself.
+/// Executes `sql` in the URL's database, while holding the lock that applications use for their migrations.
+///
+/// Nothing is recorded in Diesel's table of migrations, because versions that an application doesn't know would break
+/// its `diesel migration redo --all`. If an application ships these migrations, it runs them again without effect, and
+/// records them itself.
 async fn apply(address: &Address, sql: String) -> Result<(), Failure> {
     let database = address.database().ok_or_else(|| Failure::usage("the URL names no database for the tables"))?;
-    // This is `migration::database_lock`, which exists only for blocking connections.
+    // Build the same lock as `migration::database_lock`. We can't call that function, because it needs a blocking
+    // connection.
     let lock = NamedLock::new(LockName::hashed(&format!("diesel-migrations:{}", database.to_lowercase())))?;
     let failed =
         |error| Failure::unavailable(format!("the tables in `{database}` can't be created or upgraded: {error}"));

@@ -1,4 +1,4 @@
-//! `jobs`.
+//! The subcommand `jobs`, which lists the recorded runs of singleton jobs, or checks one job for a monitoring system.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +18,7 @@ use crate::{
     table::table,
 };
 
-/// `run` records a failure as this text and a number.
+/// When a job's command fails, `named-lock run` records the error as this prefix followed by the exit status.
 pub const EXIT_STATUS_PREFIX: &str = "exit status ";
 
 const HEADER: [&str; 7] = ["JOB", "KEY", "RUNS", "STARTED", "TOOK", "WHERE", "STATE"];
@@ -43,7 +43,7 @@ pub async fn jobs(options: &JobsOptions) -> Result<u8, Failure> {
     Ok(exit_status::OK)
 }
 
-/// Returns the exit status and the line for a monitor.
+/// Checks a job for `--success-within`. Returns the exit status and the line to print for the monitoring system.
 async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Result<(u8, String), Failure> {
     let mut conn = server.address()?.connect().await?;
     let job = SingletonJob::new(name)?;
@@ -68,7 +68,7 @@ async fn check(server: &ServerOptions, name: &LockName, limit: Duration) -> Resu
     Ok((status, format!("{word}: job `{name}` {success}{run}{keys}")))
 }
 
-/// Returns the state's name, the end of the run, and its error.
+/// Returns the name of the state, the time at which the run ended, and the run's error message.
 fn describe(state: &JobState) -> (&'static str, Option<SystemTime>, Option<&str>) {
     match state {
         JobState::Running => ("running", None, None),
@@ -115,7 +115,8 @@ fn row(LedgerEntry { job, key, status, .. }: &LedgerEntry) -> [String; 7] {
     ]
 }
 
-/// Somebody may have written an old time to make the job due.
+/// Formats a time as RFC 3339. A time before 1970 can't be formatted that way, but may occur if somebody has edited the
+/// table to make a job due.
 fn format_time(started: SystemTime) -> String {
     match started < SystemTime::UNIX_EPOCH {
         true => "before 1970".to_owned(),
@@ -123,7 +124,7 @@ fn format_time(started: SystemTime) -> String {
     }
 }
 
-/// A clock that was set back makes it nothing.
+/// Formats the duration of a run. Reports zero if the clock went backwards.
 fn format_run_time(started: SystemTime, ended: SystemTime) -> String {
     format!("{:.1}s", ended.duration_since(started).unwrap_or_default().as_secs_f64())
 }

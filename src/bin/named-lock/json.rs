@@ -1,4 +1,4 @@
-//! What is printed for programs.
+//! Builds the `--json` output of `list` and `doctor`.
 
 use std::time::Duration;
 
@@ -62,7 +62,8 @@ fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-/// `status`: in a monitor's words. `list_error`: why the server does not list its locks, if it doesn't.
+/// Builds the output of `doctor --json`. `status` is "ok", "warning" or "critical". If the server can't list its locks,
+/// `list_error` is the reason.
 pub fn report(report: &ServerReport, status: &str, list_error: Option<&str>) -> Value {
     json!({
         "status": status,

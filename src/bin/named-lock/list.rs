@@ -1,4 +1,4 @@
-//! `list`.
+//! The subcommand `list`, which prints the server's named locks with their holders and waiters.
 
 use diesel_named_lock::nonblocking::operator::named_locks;
 

@@ -1,4 +1,7 @@
-//! The locks and their sessions in rows, the most contended first: for `list` and `top`.
+//! Builds the table rows that `list` and `top` show: one row for each holder or waiter, with the most contended locks
+//! first.
+//!
+//! A [`LockFamily`] groups the server locks that make up one set of permits or one shared lock.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -11,6 +14,7 @@ use crate::output::{escape_control_chars, one_line};
 
 pub const HEADER: [&str; 7] = ["LOCK", "", "CONN", "USER", "HOST", "FOR", "STATEMENT"];
 
+/// The values of the second column that mark a session as a holder.
 const HOLDER_ROLES: [&str; 3] = ["holds", "shares", "exclusive"];
 
 const MAX_STATEMENT_CHARS: usize = 80;
@@ -18,28 +22,29 @@ const MAX_STATEMENT_CHARS: usize = 80;
 type Row = [String; 7];
 
 pub fn sort_by_contention(listing: &mut GroupedLocks) {
-    // Stable, so by name among those with as many waiters.
+    // The sort is stable, so locks with the same number of waiters stay sorted by name.
     listing.locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
     listing.families.sort_by_key(|family| Reverse(waiter_count(family)));
 }
 
-/// How many sessions wait.
+/// Returns the number of waiting sessions, including the session that is first in line.
 pub fn waiter_count(family: &LockFamily) -> usize {
     family.waiters.len() + usize::from(family.first_in_line.is_some())
 }
 
-/// A row for each holder, with those who wait for its lock below.
+/// Returns the rows of all locks. Each lock has a row for each holder, followed by a row for each waiter.
 pub fn rows(listing: &GroupedLocks) -> Vec<Row> {
     let locks = listing.locks.iter().map(|lock| (Reverse(lock.waiters.len()), plain_lock_rows(lock)));
     let families = listing.families.iter().map(|family| (Reverse(waiter_count(family)), family_rows(family)));
     let mut all: Vec<_> = locks.chain(families).collect();
-    // The rows of a lock begin with its name.
+    // Sort by the number of waiters, and then by the lock's name, which is in the first cell of its first row.
     all.sort();
     let rows = all.into_iter().flat_map(|(_, rows)| rows);
     rows.chain(listing.unassigned_waiters.iter().map(|waiter| row("?", "waits", waiter, None))).collect()
 }
 
-/// Shows the two locks of an exclusive `run`, the plain one and the shared one of the same name, as one.
+/// Merges the two locks of an exclusive `named-lock run` into one entry. Such a run holds both a plain lock and the
+/// shared lock of the same name. The plain lock's entry is kept, and takes over the waiters of the shared lock.
 pub fn merge_exclusive_runs(mut listing: GroupedLocks) -> GroupedLocks {
     listing.families.retain_mut(|family| {
         let Some(exclusive) = family.holders.iter().find(|holder| holder.is_exclusive) else { return true };
@@ -66,7 +71,8 @@ fn plain_lock_rows(lock: &LockState) -> Vec<Row> {
     std::iter::once(holder_row).chain(waiter_rows(&lock.waiters)).collect()
 }
 
-/// Each holder has the name of a lock that it holds, for `break`.
+/// Returns the rows for a set of permits or a shared lock. Each holder's row names one server lock that the session
+/// holds, so that the user can pass that name to `break`.
 fn family_rows(family: &LockFamily) -> Vec<Row> {
     let holder_rows = family.holders.iter().map(|holder| match (family.kind, holder.is_exclusive) {
         (_, true) => family_holder_row(holder, "exclusive", 0),
@@ -83,7 +89,8 @@ fn family_rows(family: &LockFamily) -> Vec<Row> {
     rows
 }
 
-/// `other_locks`: how many locks it holds besides the one that is named.
+/// Returns the row of a session that holds part of a lock family. `other_locks` is the number of locks that the session
+/// holds in addition to `holder.lock`, and is shown as `+N`.
 fn family_holder_row(holder: &FamilyHolder, role: &str, other_locks: usize) -> Row {
     let name = escape_control_chars(holder.lock.as_str());
     let name = if other_locks > 0 { format!("{name} +{other_locks}") } else { name };
@@ -98,8 +105,8 @@ fn waiter_rows(waiters: &[SessionInfo]) -> impl Iterator<Item = Row> {
     waiters.iter().map(|waiter| row("", "waits", waiter, None))
 }
 
-/// `held_for` is empty unless the server reports it. The age of the session's state is no substitute, because each ping
-/// resets it.
+/// Returns the row of one session. The column FOR stays empty unless the server reports `held_for`. We can't use the
+/// age of the session's state instead, because each ping resets that age.
 fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>) -> Row {
     [
         lock.to_owned(),
@@ -112,11 +119,13 @@ fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>
     ]
 }
 
+/// Returns the text of the column STATEMENT: the session's current statement or "idle", and its age from two seconds
+/// on.
 fn activity(session: &SessionInfo) -> String {
     let text = match session.statement.as_deref().map(one_line) {
         None => "idle".to_owned(),
-        // The library's statements are long, and have placeholders where the names would be. It also renews them during
-        // one wait, so their age says nothing.
+        // Abbreviate the library's acquire statements, which are long and contain placeholders instead of lock names.
+        // Omit their age, because the library sends the statement repeatedly during one wait.
         Some(sql) if sql.contains("GET_LOCK(") && sql.contains("CONNECTION_ID()") => {
             return "GET_LOCK(…)".to_owned();
         }

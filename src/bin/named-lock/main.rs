@@ -1,7 +1,9 @@
-//! `named-lock`, for the shell and for operators: runs a command under a named lock, and shows, checks and breaks
-//! locks.
+//! The program `named-lock`, for shell scripts and operators. It runs a command under a named lock, and it can show,
+//! check and break locks. The user guide is `docs/cli.md`, which the library publishes as the module `command_line`.
 //!
-//! The guide `command_line` tells what it does for its users.
+//! `options` defines the command line. Each subcommand is a function that takes its options, and returns an exit status
+//! or a `Failure`. Most subcommands have a module with the same name. The module `server` works out which server to use
+//! and connects to it.
 
 #![forbid(unsafe_code)]
 
@@ -33,6 +35,7 @@ mod table;
 mod top;
 mod values;
 
+/// Replaces an error message of clap that may quote a password.
 const HIDDEN_ARGUMENT_ERROR: &str = "an argument is invalid, and is not shown because it may contain a password: give a server's URL with --url or in DATABASE_URL; see --help";
 
 fn main() -> ExitCode {
@@ -43,12 +46,13 @@ fn main() -> ExitCode {
     dispatch(&tool.action).unwrap_or_else(Failure::report).into()
 }
 
-/// `--help` and `--version` come here, too.
+/// Prints an error from parsing the command line, and returns the exit status. clap also reports `--help` and
+/// `--version` as errors, and those exit with 0.
 fn report_parse_error(error: &clap::Error) -> u8 {
     if error.use_stderr() && output::may_contain_password(&error.to_string()) {
         output::print_stderr(HIDDEN_ARGUMENT_ERROR);
     } else {
-        // To a pipe that is closed, there is nothing to say.
+        // Ignore a failed write, because nobody is left to read the message if the pipe is closed.
         let _ = error.print();
     }
     match error.use_stderr() {
@@ -58,6 +62,8 @@ fn report_parse_error(error: &clap::Error) -> u8 {
     }
 }
 
+/// Returns whether the command line is `doctor` or `jobs --success-within`, which use the exit statuses of monitoring
+/// plugins. Inspects the raw arguments, because parsing them has failed.
 fn is_monitoring_check() -> bool {
     let mut arguments = std::env::args_os().skip(1);
     let action = arguments.next().unwrap_or_default();
@@ -65,7 +71,7 @@ fn is_monitoring_check() -> bool {
         || (action == "jobs" && arguments.any(|word| word.to_string_lossy().starts_with("--success-within")))
 }
 
-/// The exit status, once it is done.
+/// Runs the subcommand, and returns its exit status.
 fn dispatch(action: &Action) -> Result<u8, Failure> {
     match action {
         Action::Run(options) => run::launch(|| on_runtime(run::run(options))),
@@ -86,8 +92,8 @@ fn on_runtime(action: impl Future<Output = Result<u8, Failure>>) -> Result<u8, F
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::unavailable(format!("could not start the runtime: {error}")))?;
     let result = runtime.block_on(action);
-    // For messages that are being written. A name that is being looked up, or a terminal that is stopped, can't be
-    // waited for.
+    // Give background threads a moment to finish writing their messages. The wait must be limited, because a thread may
+    // be stuck in a DNS lookup or in a write to a terminal whose output is paused.
     runtime.shutdown_timeout(Duration::from_millis(100));
     result
 }

@@ -1,4 +1,4 @@
-//! `man` and `completions`.
+//! The subcommands `man` and `completions`, which generate their output from the definition of the command line.
 
 use clap::CommandFactory;
 use clap_complete::Shell;
@@ -8,7 +8,7 @@ use crate::{exit_status, failure::Failure, options::NamedLockTool, output::print
 
 pub fn man(command: Option<&str>) -> Result<u8, Failure> {
     let mut tool = NamedLockTool::command();
-    // Fills in what the commands inherit, their full names above all.
+    // `build` fills in the settings that subcommands inherit from their parent, in particular their full names.
     tool.build();
     let tool = match command {
         None => tool,
@@ -25,7 +25,7 @@ pub fn man(command: Option<&str>) -> Result<u8, Failure> {
 }
 
 pub fn completions(shell: Shell) -> Result<u8, Failure> {
-    // Not to standard output itself: if that is closed, it would panic.
+    // Generate the script into a buffer, because `generate` would panic if it wrote to a closed standard output.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut NamedLockTool::command(), "named-lock", &mut script);
     print(script)?;

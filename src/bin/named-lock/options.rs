@@ -1,4 +1,4 @@
-//! The command line.
+//! The definition of the command line. The `///` comments on clap's types and fields are the text of `--help`.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::{
     values::{positional_name, positive_duration},
 };
 
-/// Named locks of a MySQL or MariaDB server, for the shell and for operators
+/// Runs commands under named locks of a MySQL or MariaDB server, and inspects those locks
 ///
-/// A named lock is the server's own (GET_LOCK): of all programs that acquire the same name on one server, from any
-/// host, one holds it at a time.
+/// A named lock is a lock that the server provides through GET_LOCK. Only one program at a time can hold a given name
+/// on a server, no matter which host the program runs on.
 #[derive(Parser)]
 #[command(name = "named-lock", version, max_term_width = 100, after_help = exit_status::PROGRAM_HELP)]
 pub struct NamedLockTool {
@@ -39,9 +39,10 @@ impl NamedLockTool {
 pub enum Action {
     Run(Box<RunOptions>),
     List(ListOptions),
-    /// Shows who holds which lock and who waits, like top(1): contended locks first, refreshed every second
+    /// Shows the holders and waiters of all named locks, refreshed every second, like top(1)
     ///
-    /// Arrow keys, Page Up, Page Down, Home and End scroll. q, Esc or Ctrl-C quits.
+    /// The locks with the most waiters come first. Scroll with the arrow keys, Page Up, Page Down, Home and End. Quit
+    /// with q, Esc or Ctrl-C.
     Top(ServerOptions),
     Doctor(DoctorOptions),
     Break(BreakOptions),
@@ -54,17 +55,17 @@ pub enum Action {
         /// The subcommand to describe [default: named-lock itself]
         command: Option<String>,
     },
-    /// Prints the completions for a shell
+    /// Prints the completion script for a shell
     Completions {
         shell: Shell,
     },
 }
 
-/// Lists the named locks that are held or waited for, with holders and waiters: the most contended first
+/// Lists the named locks with their holders and waiters, starting with the locks that have the most waiters
 ///
-/// The permits of one name are together, and so is a lock that is shared or held exclusively. The session that is
-/// "first" is the next to get what it waits for, and the others wait behind it. "+2" is for two more permits of the
-/// same session.
+/// All permits with the same name are listed together, and so are all holders of a shared lock. In such a group, the
+/// session marked "first" is next in line, and the other waiters queue behind it. "+2" after a name means that the
+/// session holds two more permits.
 #[derive(Args)]
 pub struct ListOptions {
     /// Print JSON
@@ -75,10 +76,10 @@ pub struct ListOptions {
     pub server: ServerOptions,
 }
 
-/// Checks whether named locks are safe on this server: whether it is a replica, a node of a cluster, behind a proxy,
-/// and so on
+/// Checks whether named locks are safe on this server
 ///
-/// It changes nothing on the server. Use it as the check of a monitor, or as a step of a deployment.
+/// The checks include whether the server is a replica, is a node of a cluster, or is behind a proxy. They change
+/// nothing on the server. You can use this command as a monitoring check, or as a step of a deployment.
 #[derive(Args)]
 #[command(after_help = exit_status::DOCTOR_HELP)]
 pub struct DoctorOptions {
@@ -90,18 +91,18 @@ pub struct DoctorOptions {
     pub server: ServerOptions,
 }
 
-/// Kills the session that holds a lock. Dangerous: its program keeps running, and may overlap with the next holder
+/// Kills the session that holds a lock. Dangerous: the holder's program keeps running, and may overlap with the next
+/// holder
 ///
-/// The holder's program is not notified. Its open transaction is rolled back, its other named locks are freed, and the
-/// next waiter gets the lock at once, although the program of the old holder may continue. Stop that program first, if
-/// you can.
+/// The server rolls back the session's open transaction and frees all of its named locks, and the next waiter gets the
+/// lock at once. The holder's program is not notified and may continue its work, so stop that program first if you can.
 ///
-/// Each permit has a name of its own. To kill the holder of one permit, or one that shares a lock, or holds it
-/// exclusively, give the name that `list` prints for it.
+/// Each permit has its own lock name, and so does each holder of a shared lock, including an exclusive holder. To kill
+/// such a holder, give the name that `list` prints for it.
 #[derive(Args)]
 #[command(after_help = exit_status::BREAK_HELP)]
 pub struct BreakOptions {
-    /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
+    /// The name of the lock as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
@@ -113,14 +114,14 @@ pub struct BreakOptions {
     pub server: ServerOptions,
 }
 
-/// Prints which session holds a lock at this moment
+/// Prints which session currently holds a lock
 ///
-/// Each permit has a name of its own, and so has each place in a lock that is shared: give the name that `list` prints
-/// for it.
+/// Each permit has its own lock name, and so does each holder of a shared lock. To look up such a lock, give the name
+/// that `list` prints for it.
 #[derive(Args)]
 #[command(after_help = exit_status::HOLDER_HELP)]
 pub struct HolderOptions {
-    /// The lock, as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
+    /// The name of the lock as `list` prints it, such as mail, mail:permit#2 or mail:shared#1
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
@@ -128,18 +129,18 @@ pub struct HolderOptions {
     pub server: ServerOptions,
 }
 
-/// Prints which session holds a lock on each node of a quorum, and whether a majority is held
+/// Prints which session holds a lock on each node of a quorum, and whether the lock is held on a majority
 ///
-/// The nodes are those of the applications that lock with `diesel_named_lock::quorum`. One section has different
-/// connection ids on different nodes.
+/// Give the same nodes that your applications use with `diesel_named_lock::quorum`. An application that holds the lock
+/// has a separate session on each node, so its connection ids differ between nodes.
 #[derive(Args)]
 #[command(after_help = exit_status::QUORUM_HELP)]
 pub struct QuorumOptions {
-    /// The lock
+    /// The name of the lock
     #[arg(value_parser = positional_name)]
     pub name: LockName,
 
-    /// A node and its server, such as db-1=mysql://user@host/database; repeat it for each node
+    /// The name and URL of a node, such as db-1=mysql://user@host/database. Repeat this option for each node
     #[arg(
         long = "node",
         value_name = "NAME=URL",
@@ -160,11 +161,11 @@ impl QuorumOptions {
     }
 }
 
-/// Lists the last run of each singleton job, and of each of its keys, from the ledger in the URL's database
+/// Lists the last run of each singleton job and of each job key, as recorded in the URL's database
 #[derive(Args)]
 #[command(after_help = exit_status::JOBS_HELP)]
 pub struct JobsOptions {
-    /// Only this job
+    /// Show only this job
     #[arg(value_parser = positional_name)]
     pub name: Option<LockName>,
 
@@ -172,8 +173,8 @@ pub struct JobsOptions {
     #[arg(long)]
     pub json: bool,
 
-    /// For monitoring: fail if the job has not succeeded within this time, such as 26h, or if a period or key is given
-    /// up
+    /// Act as a monitoring check. Fail if the job has not succeeded within this time, such as 26h, or if its last
+    /// period or any key is given up because all attempts have failed
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "name", conflicts_with = "json")]
     pub success_within: Option<Duration>,
 
@@ -181,22 +182,22 @@ pub struct JobsOptions {
     pub server: ServerOptions,
 }
 
-/// Prints or applies the SQL that creates and upgrades the tables of fencing tokens and of singleton jobs
+/// Prints or applies the SQL that creates and upgrades the tables for fencing tokens and singleton jobs
 ///
-/// It covers both tables unless you name one, and is safe to repeat. Applications that run
-/// `diesel_named_lock::migration::MIGRATIONS` don't need it.
+/// The SQL covers both tables unless you select one with --fence or --jobs, and it is safe to run repeatedly. You don't
+/// need this command if your application runs `diesel_named_lock::migration::MIGRATIONS`.
 #[derive(Args)]
 pub struct InitOptions {
-    /// Execute the SQL in the URL's database instead of printing it. Waits up to 5 minutes for an application that is
-    /// migrating
+    /// Execute the SQL in the URL's database instead of printing it. If an application is running its migrations, wait
+    /// up to 5 minutes for it to finish
     #[arg(long)]
     pub apply: bool,
 
-    /// The table of the fencing tokens (`run --fenced`)
+    /// Select the table for fencing tokens, which `run --fenced` uses
     #[arg(long)]
     pub fence: bool,
 
-    /// The table of the jobs' runs (`jobs`)
+    /// Select the table that records the runs of jobs, which `jobs` reads
     #[arg(long)]
     pub jobs: bool,
 

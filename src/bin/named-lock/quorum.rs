@@ -1,4 +1,4 @@
-//! `quorum`.
+//! The subcommand `quorum`, which shows who holds a lock on each node of a quorum.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -21,6 +21,7 @@ use crate::{
 enum NodeLock {
     HeldBy(String),
     Free,
+    /// The node could not be queried. Contains the error message.
     Unknown(String),
 }
 
@@ -47,6 +48,7 @@ pub async fn quorum(options: &QuorumOptions) -> Result<u8, Failure> {
     report_majority(options, &states)
 }
 
+/// Returns the state of the lock on one node, and also the connection if the query succeeded.
 async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConnection>, NodeLock) {
     let mut conn = match address.connect().await {
         Ok(conn) => conn,
@@ -59,10 +61,13 @@ async fn query_node(name: LockName, address: Address) -> (Option<AsyncMysqlConne
     }
 }
 
-/// Two addresses may be of one server, which would count twice. It is the same if a lock that one has acquired is seen
-/// by the other. One that does not respond any more is not queried again: it has already reported who holds the lock.
+/// Fails if two nodes are the same server under different addresses, because that server would count twice towards the
+/// majority.
+///
+/// To detect this, one connection acquires a test lock, and the remaining connections check whether they see it. Errors
+/// are ignored, because a node that stops responding now has already reported who holds the user's lock.
 async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Result<(), Failure> {
-    // No other run has these names.
+    // The random nonce keeps the names of the test locks distinct from those of other `named-lock` processes.
     let nonce = RandomState::new().build_hasher().finish();
     while let Some((last, mut conn)) = conns.pop() {
         let name = LockName::hashed(&format!("named-lock:quorum:{nonce}:{last}"));
@@ -81,6 +86,8 @@ async fn refuse_same_server(mut conns: Vec<(&str, AsyncMysqlConnection)>) -> Res
     Ok(())
 }
 
+/// Prints whether the lock is held on a majority of the nodes, and returns the exit status. Fails if too few nodes have
+/// responded to decide that.
 fn report_majority(options: &QuorumOptions, states: &[NodeLock]) -> Result<u8, Failure> {
     let (all, majority) = (states.len(), states.len() / 2 + 1);
     let held = states.iter().filter(|state| matches!(state, NodeLock::HeldBy(_))).count();
@@ -90,7 +97,7 @@ fn report_majority(options: &QuorumOptions, states: &[NodeLock]) -> Result<u8, F
         print(format!("`{name}` is held on {held} of {all} nodes, a majority\n"))?;
         return Ok(exit_status::OK);
     }
-    // Even if all others held it.
+    // The lock is free on so many nodes that it has no majority, even if it is held on every node that did not respond.
     if all - free < majority {
         print(match held {
             0 if free >= majority => format!("`{name}` is free\n"),

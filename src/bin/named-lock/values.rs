@@ -5,7 +5,7 @@ use std::time::Duration;
 use diesel_named_lock::{InvalidName, LockName};
 use url::Url;
 
-/// The errors of the library name what can be done in Rust.
+/// Parses a lock name. Rewords the library's errors, because their advice is meant for Rust programmers.
 pub fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| match error {
         InvalidName::TooLong { chars, .. } => format!("it has {chars} characters, more than {}", LockName::MAX_CHARS),
@@ -14,7 +14,8 @@ pub fn lock_name(text: &str) -> Result<LockName, String> {
     })
 }
 
-/// Parses a name where the server's URL may be given by mistake. The output would repeat its password.
+/// Parses a lock name that is given as a positional argument. Rejects a server's URL that was put there by mistake,
+/// because the output would show the URL's password as part of the name.
 pub fn positional_name(text: &str) -> Result<LockName, String> {
     let is_server = ["mysql://", "mariadb://"].iter().any(|scheme| text.starts_with(scheme)) && text.contains('@');
     if is_server || Url::parse(text).is_ok_and(|url| url.password().is_some()) {
@@ -23,7 +24,7 @@ pub fn positional_name(text: &str) -> Result<LockName, String> {
     lock_name(text)
 }
 
-/// Parses seconds, as flock(1) does, or a time with units.
+/// Parses a duration, which is either a number of seconds, as in flock(1), or a time with units, such as `1m 30s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| "must be a non-negative duration".to_owned()),

@@ -1,4 +1,4 @@
-//! One attempt on one connection: acquires the locks, runs the command, and releases them.
+//! Makes one attempt on one connection: acquires the locks, runs the command, and releases the locks.
 
 use std::{
     io::{self, IsTerminal},
@@ -32,34 +32,39 @@ use crate::{
     server::{Address, RESPONSE_LIMIT, with_response_limit},
 };
 
-/// Ten years. The library's endless wait queues again every 30 seconds, which would reorder the runs.
+/// The timeout that stands for "wait forever": ten years. We avoid the library's own endless wait, because that wait
+/// rejoins the server's queue every 30 seconds, so runs would not get the lock in their order of arrival.
 const ENDLESS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// Beyond its timeout, a job may wait this long for its period to begin, or for the start of another key.
+/// The time by which a job may exceed its lock timeout. The job may spend this time waiting for its period to begin, or
+/// for a run with another key to start.
 const JOB_DELAY: Duration = Duration::from_secs(10);
 
-/// Why the command has not run.
+/// The reason why an attempt ended without running the command.
 pub enum NotRun {
     /// The lock was not free in time, or the job is not due.
     Skipped(String),
-    /// The job's period or key has succeeded before.
+    /// The job has already succeeded for this period or key.
     Done(String),
-    /// The job's key has not succeeded, and nobody runs it. `-E 0` must not make that look like a success.
+    /// The job was skipped, although it has not succeeded for the `--once-for` key and no other process is running that
+    /// key. This is separate from `Skipped`, so that `--conflict-exit-code 0` can't make it look like a success.
     KeyNotDone(Failure),
-    /// Another attempt may reach the server, or a writable one.
+    /// The server is unreachable, or is read-only despite `--require-writable`. Another attempt may succeed.
     Disconnected(Failure),
+    /// Any other error. The run ends without another attempt.
     Refused(Failure),
 }
 
-/// The wait for the lock, which may span several attempts.
+/// The state of the wait for the lock, which may span several attempts.
 #[derive(Clone, Copy)]
 pub struct Wait {
     pub start: Instant,
-    /// Whether the last attempt lost its connection after a long wait.
+    /// Whether the previous attempt lost its connection after a long wait (see `LONG_WAIT`).
     pub was_disconnected: bool,
 }
 
-/// Returns the exit status.
+/// Acquires the lock on `conn`, runs the command, and releases the lock. Returns the program's exit status, or the
+/// reason why the command did not run.
 pub async fn attempt(
     mut conn: AsyncMysqlConnection,
     options: &RunOptions,
@@ -103,13 +108,15 @@ struct Attempt<'a> {
     address: &'a Address,
     wait: Wait,
     phase: &'a watch::Sender<Phase>,
-    /// The task that says who holds the lock.
+    /// The background task that prints who holds the lock while we wait. Dropping the set aborts the task.
     progress: JoinSet<()>,
+    /// How the command ended, or `None` if we have not tried to start it.
     command_outcome: Option<CommandOutcome>,
 }
 
 impl Attempt<'_> {
-    /// Returns the connection id, and the lock for which the session will wait.
+    /// Checks and configures the session before the wait. Returns the session's connection id and the lock that it will
+    /// wait for.
     async fn prepare(
         &self,
         conn: &mut AsyncMysqlConnection,
@@ -131,6 +138,7 @@ impl Attempt<'_> {
         }
     }
 
+    /// Runs the command under `lock`, for a run that is not a job.
     async fn with_lock(mut self, conn: AsyncMysqlConnection, lock: &NamedLock) -> Result<u8, NotRun> {
         let mut guard = match self.with_time_limits(lock.clone()).acquire(conn).await {
             Ok(guard) => guard,
@@ -144,6 +152,7 @@ impl Attempt<'_> {
         }
     }
 
+    /// Runs the command as a singleton job. The job acquires the locks itself, and records the result.
     async fn with_job(
         mut self,
         mut conn: AsyncMysqlConnection,
@@ -181,14 +190,17 @@ impl Attempt<'_> {
         self.conclude(conn, result).await
     }
 
-    /// Excludes runs with `--shared`, which hold other locks on the server than the one that is `held`.
+    /// Runs the command while the session holds the lock `held`. An exclusive run first acquires a second lock, because
+    /// runs with `--shared` use different locks on the server and are not excluded by `held`.
     async fn run_excluding_shared(&mut self, conn: &mut AsyncMysqlConnection, held: LockName) -> Result<(), Failure> {
-        // Other runs need a section too: only within one does the library let the heartbeat wait as long as the idle
-        // limit allows.
+        // A run that needs no second lock re-enters `held`, so that the command still runs inside a section. Only
+        // inside a section does the library let the heartbeat's queries wait for as long as the idle limit allows.
         let lock = self.options.lock_against_shared_runs().unwrap_or(NamedLock::new(&held)?.reentrant());
         self.with_time_limits(lock).run(conn, async move |conn| self.run(conn, held, job::variables(None)).await).await
     }
 
+    /// Runs the command once all locks are held, and stores the result in `self.command_outcome`. That field stays
+    /// `None` if the lock turns out to be lost before the command starts.
     async fn run(
         &mut self,
         conn: &mut AsyncMysqlConnection,
@@ -208,7 +220,8 @@ impl Attempt<'_> {
         let token = if self.options.fenced { Some(self.token(conn, &held).await?) } else { None };
         variables.push(("NAMED_LOCK_TOKEN", token));
         if self.options.job.is_given() {
-            // Even with `-n`, the record of a success is worth a wait, because the job would run again without it.
+            // Allow a longer wait for a locked table from now on, even with `--no-wait`. If the job's success is not
+            // recorded, the job will run again.
             sql::limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
         }
         let heartbeat =
@@ -218,7 +231,8 @@ impl Attempt<'_> {
     }
 
     async fn token(&self, conn: &mut AsyncMysqlConnection, held: &LockName) -> Result<String, Failure> {
-        // Released versions count the tokens of `--exclusive` under this name, and tokens must never start again.
+        // With an explicit `--exclusive`, earlier releases count the fencing tokens under the name `NAME:shared#wait`.
+        // Keep using that counter, because tokens must never restart from the beginning.
         let turnstile = LockName::new(format!("{held}:shared#wait")).ok().filter(|_| self.options.exclusive);
         match fence::next_token(conn, turnstile.as_ref().unwrap_or(held)).await {
             Ok(token) => Ok(token.to_string()),
@@ -227,7 +241,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// `result` is that of acquiring and releasing.
+    /// Ends the attempt. Returns the exit status if we tried to start the command, and otherwise the reason why we did
+    /// not. `result` is the result of acquiring and releasing the locks, not the result of the command.
     async fn conclude(self, mut conn: AsyncMysqlConnection, result: Result<(), Failure>) -> Result<u8, NotRun> {
         let name = self.options.name();
         if let Some(command_outcome) = self.command_outcome {
@@ -238,11 +253,13 @@ impl Attempt<'_> {
                 Some(_) => NotRun::KeyNotDone(failure),
                 None => NotRun::Skipped(failure.text),
             },
-            // These are worth another attempt, even if the server has recovered by now.
+            // A read-only server or a broken connection justifies another attempt, even if the server has recovered by
+            // now.
             Err(failure) if failure == self.read_only() || failure == Failure::disconnected(name) => {
                 NotRun::Disconnected(failure)
             }
-            // A server that shuts down fails a query with any of several errors. So the connection is tested instead.
+            // A server that is shutting down can fail a query with many different errors. So instead of inspecting the
+            // error, send another query to find out whether the connection still works.
             Err(failure) => match with_response_limit(sql::session(&mut conn)).await.map_err(NotRun::Disconnected)? {
                 Ok(session) => {
                     self.check_writable(&session).map_or_else(NotRun::Disconnected, |()| NotRun::Refused(failure))
@@ -269,13 +286,15 @@ impl Attempt<'_> {
     }
 
     fn time_left(&self) -> Duration {
-        // After a cut, the library's endless wait is better, because it keeps the connection from being idle.
+        // If the previous connection broke during a long wait, it may have been closed for being idle. So switch to the
+        // library's endless wait (`Duration::MAX`), which keeps the connection busy with periodic queries.
         let endless = if self.wait.was_disconnected { Duration::MAX } else { ENDLESS };
         self.options.time_left(self.wait.start).map_or(endless, |left| left.min(ENDLESS))
     }
 }
 
-/// Reports whatever went wrong after the command was started, and returns the exit status.
+/// Prints any error that occurred while running the command or releasing the lock, and returns the program's exit
+/// status.
 fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: &LockName) -> u8 {
     let status = command_outcome.status.unwrap_or_else(Failure::report);
     match released {
@@ -283,7 +302,8 @@ fn report(command_outcome: CommandOutcome, released: Result<(), Failure>, name: 
         Err(failure) if !command_outcome.is_lost && failure.status != exit_status::LOST => {
             report_loss(&failure.text, status)
         }
-        // The library's text may name a slot of the shared lock, or a hash.
+        // The lock was lost. Use our own message, because the library's message may contain an internal lock name, such
+        // as a slot of the shared lock or a hash.
         _ => report_loss(
             &format!("named lock `{name}` was lost: the command has run, but another one may have overlapped with it"),
             status,

@@ -13,13 +13,13 @@ use crate::{exit_status, failure::Failure, output::may_contain_password};
 
 pub const SHELL: &str = "/bin/sh";
 
-/// Environment variables for the command. One without a value is removed, so that the command does not see that of an
-/// outer run.
+/// Environment variables for the command. A variable whose value is `None` is removed from the environment, so that the
+/// command does not inherit a value from an enclosing `named-lock run`.
 pub type Variables = Vec<(&'static str, Option<String>)>;
 
 pub fn start(words: &[OsString], variables: &Variables) -> Result<Pid, Failure> {
     let spawned = spawn_and_detach(|| match spawn(Command::new(&words[0]).args(&words[1..]), variables) {
-        // A file without `#!` is a shell script, as for execvp(3).
+        // Like execvp(3), treat an executable file without a `#!` line as a shell script.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
             spawn(Command::new(SHELL).args(["-c", r#"exec "$0" "$@""#]).args(words), variables)
         }
@@ -32,7 +32,7 @@ pub fn start(words: &[OsString], variables: &Variables) -> Result<Pid, Failure> 
     })
 }
 
-/// Returns the program's name for a message.
+/// Returns the name of the command's program for use in messages, or "the command" if the name may contain a password.
 pub fn name(words: &[OsString]) -> String {
     let name = words[0].to_string_lossy();
     if may_contain_password(&name) { "the command".to_owned() } else { name.into_owned() }

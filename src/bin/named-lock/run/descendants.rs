@@ -1,16 +1,22 @@
 //! Finds and signals all descendants of this process.
 //!
-//! A process group would be simpler. But it would take the terminal from the command, or from the rest of a pipeline.
-//! It would also miss programs that start a group of their own, such as timeout(1).
+//! Putting the command in its own process group would be simpler. But only one group can use the terminal, so either
+//! the command or the rest of its pipeline would lose access to the terminal. A signal to the group would also miss
+//! programs that start their own group, such as timeout(1).
+//!
+//! In this module, *session* means a Unix session (see setsid(2)), not a database session. An *orphan* is a descendant
+//! whose parent has ended. A *daemon* is an orphan outside the sessions in which the command did its work.
 
 use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
 
 use super::processes::{Process, own_session, processes};
 
-/// Ends the search if a process that we may not stop keeps forking.
+/// The maximum number of times that [`Descendants::signal`] scans for new processes. Without a limit, the loop would
+/// never end if a process keeps forking and we lack the permission to stop it.
 const MAX_SCANS: usize = 16;
 
-/// Makes this process the parent of its orphaned descendants, so that none escapes. Only Linux can do that.
+/// Makes this process a subreaper, so that orphaned descendants become its children and can still be found. Does
+/// nothing on systems other than Linux.
 pub fn adopt_orphans() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
@@ -18,36 +24,43 @@ pub fn adopt_orphans() {
 
 #[derive(Default)]
 pub struct Descendants {
-    /// Children that don't belong to the command.
+    /// Child processes that searches skip, together with their descendants, because they are not part of the command's
+    /// work.
     excluded: Vec<Pid>,
-    /// The processes that were seen, on systems where they would not be found again after their parent has ended.
+    /// The descendants that earlier searches found. Systems other than Linux need this list, because a process there
+    /// can't be traced back to us once its parent has ended. On Linux, the list stays empty.
     remembered: Vec<Pid>,
-    /// The sessions (see setsid(2)) in which the command works. An orphan in another one is a daemon.
+    /// The Unix sessions (see setsid(2)) in which the command does its work. An orphaned process in any other session
+    /// counts as a daemon.
     sessions: Vec<i32>,
-    /// After a crash, it is unknown in which sessions the command worked.
+    /// Whether `record_work_sessions` has filled in `sessions`. If the command crashes without a preceding signal, its
+    /// sessions are unknown, and no orphan counts as a daemon.
     knows_sessions: bool,
 }
 
 impl Descendants {
-    /// Leaves out the children that exist already. A shell hands them over if it starts this program with `exec`.
+    /// Returns a tracker that ignores the children that this process already has. A shell passes its own children on to
+    /// this process if it starts the program with `exec`.
     pub fn from_now_on() -> Self {
         Self::except(Self::default().find(&[]))
     }
 
-    /// Leaves out these children, with their descendants.
+    /// Returns a tracker that ignores the processes in `excluded` and their descendants.
     pub fn except(excluded: Vec<Pid>) -> Self {
         Self { excluded, ..Self::default() }
     }
 
-    /// Call it before this process leaves the session in which it starts the command.
+    /// Returns a tracker for a command that will start in this process's current Unix session. Call this before
+    /// starting the command, because the supervisor then moves to a new session.
     pub fn in_this_session() -> Self {
         Self { sessions: vec![own_session()], ..Self::default() }
     }
 
-    /// Notes the sessions in which the command works, before a signal makes orphans of their processes.
+    /// Records the Unix sessions of the command and its descendants, so that their processes are not mistaken for
+    /// daemons later. Call this before forwarding a signal, which may turn those processes into orphans.
     ///
-    /// A signal to the process group may already have ended the `command`, so its orphans in known sessions are
-    /// searched, too.
+    /// A signal to the whole process group may already have ended `command`. So the search also starts from each of our
+    /// children that is in a known session, which includes adopted orphans.
     pub fn record_work_sessions(&mut self, command: Option<Pid>) {
         let (processes, own) = (processes(), getpid());
         let children = processes.iter().filter(|it| it.parent == own && self.sessions.contains(&it.session));
@@ -57,7 +70,8 @@ impl Descendants {
         self.remember(&work);
     }
 
-    /// Returns the descendants whose parent has ended. Call it after the command's end.
+    /// Returns the descendants whose parent has ended, as two lists: the daemons, and all other orphans. Call this only
+    /// after the command has ended, or the command itself would be listed.
     pub fn daemons_and_other_orphans(&self) -> (Vec<Pid>, Vec<Pid>) {
         let (mut daemons, mut others, own) = (Vec::new(), Vec::new(), getpid());
         for Process { pid, parent, session } in processes() {
@@ -69,10 +83,11 @@ impl Descendants {
         (daemons, others)
     }
 
-    /// Sends a signal to each descendant. The `known` ones get it even if the system lists no processes.
+    /// Sends `signal` to every descendant. The processes in `known` get the signal even if the system's process list is
+    /// unavailable.
     pub fn signal(&mut self, known: &[Pid], signal: Signal) {
-        // They are stopped first. Otherwise a new child could miss the signal, or the cleanup that the signal starts
-        // could get it.
+        // Suspend all descendants with SIGSTOP before sending `signal`. Otherwise a newly forked child could miss the
+        // signal, or a cleanup process that was started in response to the signal could receive it too.
         let mut stopped = Vec::new();
         for _ in 0..MAX_SCANS {
             let mut found = self.find(known);
@@ -85,7 +100,7 @@ impl Descendants {
         }
         send(&stopped, signal);
         self.remember(&stopped);
-        // Children continue first, so that no shell sees a stopped job.
+        // Resume children before their parents, so that a shell never sees one of its jobs in the stopped state.
         stopped.reverse();
         send(&stopped, Signal::CONT);
     }
@@ -97,13 +112,15 @@ impl Descendants {
         }
     }
 
-    /// Returns whether a descendant is alive that `wait` may not report.
+    /// Returns whether any process in `remembered` is still alive. `wait` may not report those processes, because they
+    /// need not be our children. Always returns false on Linux.
     pub fn has_orphans(&mut self) -> bool {
         self.remembered.retain(|pid| test_kill_process(*pid).is_ok());
         !self.remembered.is_empty()
     }
 
-    /// Returns parents before their children.
+    /// Returns all descendants of this process, with parents before their children. The result also includes the
+    /// processes in `known` and their descendants.
     pub fn find(&self, known: &[Pid]) -> Vec<Pid> {
         let mut roots = vec![getpid()];
         roots.extend(known.iter().chain(self.remembered.iter().filter(|pid| !known.contains(pid))));
@@ -126,7 +143,7 @@ impl Descendants {
 
 fn send(pids: &[Pid], signal: Signal) {
     for pid in pids {
-        // It may have ended, or belong to another user.
+        // Ignore errors, because the process may have ended already, or may belong to another user.
         let _ = kill_process(*pid, signal);
     }
 }

@@ -1,4 +1,8 @@
-//! Keeps the session alive while the command runs, and notices a loss before the server frees the lock.
+//! Keeps the session alive while the command runs, and detects the loss of the lock.
+//!
+//! If the network fails, the server frees the lock when the session's idle limit expires. To stop the command before
+//! that happens, we count from the last query that confirmed the lock. After two thirds of the idle limit, the lock
+//! counts as lost. After five sixths, the command must have ended, unless `--on-loss nothing` is given.
 
 use std::{future::pending, time::Duration};
 
@@ -12,20 +16,22 @@ use tokio::{
 use super::{command::Variables, options::RunOptions, sql, supervise::supervise, watchdog::Phase};
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
+/// The longest pause between two checks of the lock.
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Heartbeat<'a> {
     pub options: &'a RunOptions,
     pub phase: &'a watch::Sender<Phase>,
-    /// One of the session's locks. They are lost together.
+    /// The name of the lock to check. Checking one lock is enough, because a session loses all of its locks together.
     pub name: LockName,
-    /// After this silence, the server ends the session.
+    /// The session's `wait_timeout`. The server ends the session if it receives no query for this long.
     pub idle_limit: Duration,
 }
 
-/// The end of a command that was started, or could not be.
+/// The result of running the command, or of failing to start it.
 pub struct CommandOutcome {
     pub status: Result<u8, Failure>,
+    /// Whether the lock was lost while the command ran.
     pub is_lost: bool,
 }
 
@@ -39,8 +45,10 @@ impl CommandOutcome {
 }
 
 impl Heartbeat<'_> {
-    /// Runs the command. Returns `None` if the lock is gone already, as it is if this process was suspended during the
-    /// wait.
+    /// Runs the command, and checks the lock periodically until the command has ended.
+    ///
+    /// Returns `None` without starting the command if the lock is already lost. That can happen if this process was
+    /// suspended while it waited for the lock.
     pub async fn run(&self, conn: &mut AsyncMysqlConnection, variables: &Variables) -> Option<CommandOutcome> {
         let mut confirmed = self.confirm(conn, Instant::now()).await?;
         let (ended, (report_loss, loss)) = (Notify::new(), oneshot::channel());
@@ -56,7 +64,8 @@ impl Heartbeat<'_> {
         let pings = async {
             while timeout(MAX_INTERVAL.min(self.idle_limit / 6), ended.notified()).await.is_err() {
                 let Some(sent) = self.confirm(conn, confirmed).await else {
-                    // If only the network is down, the server keeps the lock for a little longer than this.
+                    // Report the loss, with a deadline for killing the command. If only the network is down, the server
+                    // keeps the lock for the whole idle limit, so the command ends before the lock is free.
                     let _ = report_loss.send(confirmed + self.idle_limit * 5 / 6);
                     return true;
                 };
@@ -68,8 +77,11 @@ impl Heartbeat<'_> {
         Some(CommandOutcome { status, is_lost })
     }
 
-    /// Returns when the query was sent, if the server confirms the lock early enough to leave time for stopping the
-    /// command.
+    /// Checks that the session still holds the lock, and returns the time at which the check was sent. `last` is that
+    /// time for the previous check.
+    ///
+    /// Returns `None` if the lock is lost, or if no confirmation arrives within two thirds of the idle limit after
+    /// `last`. The remaining third is reserved for stopping the command.
     async fn confirm(&self, conn: &mut AsyncMysqlConnection, last: Instant) -> Option<Instant> {
         let sent = Instant::now();
         (timeout_at(last + self.idle_limit * 2 / 3, self.holds(conn)).await == Ok(true)).then_some(sent)

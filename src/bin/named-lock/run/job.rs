@@ -18,9 +18,10 @@ use crate::{
     values::{duration, positive_duration},
 };
 
+/// The longest backoff as a multiple of `--retry-backoff`, which allows the backoff to double five times.
 const MAX_BACKOFF_FACTOR: u32 = 32;
 
-/// In seconds, as humantime defines these units.
+// The lengths of a day, a month and a year in seconds, as humantime defines these units.
 const DAY: u64 = 24 * 60 * 60;
 const MONTH: u64 = DAY * 3044 / 100;
 const YEAR: u64 = DAY * 36525 / 100;
@@ -29,14 +30,14 @@ const YEAR: u64 = DAY * 36525 / 100;
 #[command(next_help_heading = "Job (needs `named-lock init --apply`)")]
 #[group(conflicts_with = "several")]
 pub struct JobOptions {
-    /// Skip the command if it has already succeeded in this period, on any host. Periods have this length, and follow
-    /// the server's clock, in UTC. Each schedule needs its own name: an hourly run also counts for a daily job of the
-    /// same name
+    /// Skip the command if it has already succeeded in the current period, on any host. TIME is the length of a
+    /// period. Periods follow the server's clock, in UTC. Give each schedule its own lock name, because an hourly
+    /// run would also count for a daily job with the same name
     #[arg(long, value_name = "TIME", value_parser = positive_duration, group = "job")]
     once_per: Option<Duration>,
 
-    /// Shift the periods: with --once-per 1d, 2h makes them begin at 02:00 UTC. Weeks begin on Thursday, or with 4d on
-    /// Monday
+    /// Shift the start of each period by this time. For example, --once-per 1d --offset 2h makes periods begin at
+    /// 02:00 UTC. Weekly periods begin on Thursday by default, and on Monday with --offset 4d
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "once_per", conflicts_with = "once_for")]
     offset: Option<Duration>,
 
@@ -44,27 +45,27 @@ pub struct JobOptions {
     #[arg(long, value_name = "KEY", group = "job")]
     pub once_for: Option<String>,
 
-    /// Lock the key instead of the name, so that different keys run in parallel
+    /// Use a separate lock for each key of --once-for, so that different keys can run in parallel
     #[arg(long, requires = "once_for", conflicts_with_all = ["once_per", "exclusive"])]
     pub lock_per_key: bool,
 
-    /// Use a lock that belongs to the URL's database, so that the same job in another database runs independently. It
-    /// does not exclude runs without this option: switch all hosts while the job is not running. `holder` and `break`
-    /// need the lock's full name, which `list` shows
+    /// Use a lock that is specific to the URL's database, so that the same job can run independently in another
+    /// database. This lock does not exclude runs without this option, so add the option on all hosts while the job is
+    /// not running. `holder` and `break` need the lock's full name, which `list` shows
     #[arg(long, requires = "job", conflicts_with_all = ["exclusive", "fenced"])]
     pub per_database: bool,
 
-    /// The exit status if the period or the key has already succeeded. With 0, there is no message either [default:
-    /// --conflict-exit-code]
+    /// The exit status to use if the job has already succeeded for this period or key. A status of 0 also suppresses
+    /// the message [default: --conflict-exit-code]
     #[arg(long, value_name = "STATUS", requires = "job")]
     pub done_exit_code: Option<u8>,
 
-    /// After a failure, the job is not due for this time. It doubles with each failure, five times at most. Each call
-    /// makes one attempt
+    /// After a failure, skip the command until this time has passed. The time doubles with each further failure, up to
+    /// five times. named-lock does not retry by itself: each invocation makes at most one attempt
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "job")]
     retry_backoff: Option<Duration>,
 
-    /// Give a period or a key up after N attempts, on all hosts together [default: no limit]
+    /// Give up on a period or a key after N attempts, counted across all hosts [default: no limit]
     #[arg(long, value_name = "N", requires = "job")]
     max_attempts: Option<u32>,
 }
@@ -74,7 +75,7 @@ impl JobOptions {
         self.once_per.is_some() || self.once_for.is_some()
     }
 
-    /// Returns `None` for a run that is no job.
+    /// Builds the job that the options describe. Returns `None` if neither `--once-per` nor `--once-for` is given.
     pub fn build(&self, name: &LockName) -> Result<Option<SingletonJob>, Failure> {
         let job = SingletonJob::new(name)?;
         let mut job = match (self.once_per, &self.once_for) {
@@ -104,8 +105,9 @@ impl JobOptions {
         Ok(Some(job))
     }
 
-    /// Explains a job that is not due, with the outcome's `text`. The ledger is read again only if the exit status
-    /// depends on it.
+    /// Determines why the job is not due: because it has already succeeded, or for another reason. `text` is the
+    /// message that describes the job's outcome. Queries the job's status only if the exit status depends on the
+    /// reason.
     pub async fn not_due(
         &self,
         conn: &mut AsyncMysqlConnection,
@@ -129,12 +131,14 @@ impl JobOptions {
     }
 }
 
-/// Whole days are left out, because they may have been written as such.
+/// Returns whether `period` was probably written in months or years. A whole number of days does not count, because the
+/// user may have written it in days.
 fn is_months_or_years(period: Duration) -> bool {
     let is_multiple_of = |unit| period.as_nanos().is_multiple_of(Duration::from_secs(unit).as_nanos());
     (is_multiple_of(MONTH) || is_multiple_of(YEAR)) && !is_multiple_of(DAY)
 }
 
+/// Returns the environment variables that describe a job's run to the command. If `run` is `None`, they are all unset.
 pub fn variables(run: Option<&JobRun>) -> Variables {
     let period = run.and_then(|run| run.period.as_ref());
     vec![

@@ -1,9 +1,12 @@
-//! On Linux, `run` is two processes, so that the command is never unattended if one of them is stopped or killed.
+//! Splits `run` into two processes on Linux, so that the command is still supervised if one of them is suspended or
+//! killed.
 //!
-//! The launcher is the process that the user started. It starts this program again as the supervisor, forwards signals
-//! to it, and reports its exit status. The supervisor holds the lock and runs the command. If the launcher is killed,
-//! the supervisor keeps the lock until the command ends, as flock(1) does. If the supervisor is killed, the launcher
-//! kills the command.
+//! The *launcher* is the process that the user started. It starts this program again as the *supervisor*, forwards
+//! signals to the supervisor, and reports the supervisor's exit status. The supervisor holds the lock and runs the
+//! command.
+//!
+//! If the launcher is killed, the supervisor keeps the lock until the command ends, as flock(1) does. If the supervisor
+//! is killed, the launcher kills the command.
 
 use std::{
     env, io,
@@ -22,13 +25,17 @@ use super::{
 };
 use crate::{exit_status, failure::Failure, output::print_stderr};
 
-/// The variable that gives the supervisor the launcher's process id.
+/// The environment variable that passes the launcher's process id to the supervisor. A process that finds this variable
+/// set acts as the supervisor.
 pub const LAUNCHER: &str = "NAMED_LOCK_LAUNCHER";
 
-/// It differs from the program's name, so that `pkill -9 named-lock` does not kill both processes.
+/// The process name of the supervisor. It differs from the program's name, so that `pkill -9 named-lock` does not kill
+/// both the launcher and the supervisor.
 const SUPERVISOR_NAME: &str = "lock-supervisor";
 
-/// Calls `supervise` in the supervisor, and returns its exit status in both processes.
+/// Runs this process as the launcher or as the supervisor, and returns the exit status of the run. The supervisor calls
+/// `supervise`, and the launcher starts the supervisor and waits for it. On systems other than Linux, this process
+/// calls `supervise` directly.
 pub fn launch(supervise: impl FnOnce() -> Result<u8, Failure>) -> Result<u8, Failure> {
     adopt_orphans();
     let status = match env::var(LAUNCHER) {
@@ -55,7 +62,8 @@ fn run_supervisor() -> io::Result<u8> {
             Event::Child => Ok(()),
         };
     })?;
-    // The first process of a container also reaps the orphans of others.
+    // Wait for any child, not just the supervisor. If this process is PID 1 of a container, it must also reap the
+    // orphans of other processes.
     let status = loop {
         match retry_on_intr(|| wait(WaitOptions::empty()))? {
             Some((pid, status)) if pid == supervisor => break status,
@@ -70,7 +78,8 @@ fn run_supervisor() -> io::Result<u8> {
     Ok(exit_status::from_wait_status(status))
 }
 
-/// Makes the supervisor die with the launcher, so that a run that was killed while it waited does not start later.
+/// Names the supervisor process, and arranges for it to be killed if the launcher dies. Otherwise a run that the user
+/// killed during the wait for the lock could still start its command later. Fails if the launcher has already ended.
 fn attach(launcher: &str) -> Result<(), Failure> {
     let _ = std::fs::write("/proc/self/comm", SUPERVISOR_NAME);
     #[cfg(target_os = "linux")]
@@ -81,8 +90,10 @@ fn attach(launcher: &str) -> Result<(), Failure> {
     }
 }
 
-/// Starts the command in the launcher's process group, which has the terminal. Then the supervisor leaves that group,
-/// so that Ctrl-Z and `kill -9 %1` don't reach it.
+/// Calls `spawn` to start the command, and detaches the supervisor so that it can outlive the launcher.
+///
+/// The command starts in the launcher's process group, which has access to the terminal. The supervisor then leaves
+/// that group, so that Ctrl-Z and `kill -9 %1` don't reach the supervisor.
 pub fn spawn_and_detach(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result<Child> {
     if !cfg!(target_os = "linux") {
         return spawn();
@@ -91,7 +102,7 @@ pub fn spawn_and_detach(spawn: impl FnOnce() -> io::Result<Child>) -> io::Result
     let _ = rustix::process::set_parent_process_death_signal(None);
     signals::survive_job_control()?;
     let spawned = spawn();
-    // This fails only for the leader of a group, which the supervisor is not.
+    // `setsid` fails only in the leader of a process group, and the supervisor is not a group leader.
     let _ = setsid();
     spawned
 }

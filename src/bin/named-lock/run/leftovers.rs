@@ -1,8 +1,11 @@
 //! Ends the processes that a stopped or crashed command has left running.
 //!
-//! Each orphan is treated as the command was: it alone gets the signal, so that it can let its children finish. They
-//! get theirs if they outlive it, or after half of the grace, because a shell runs its trap only after its current
-//! step.
+//! SIGTERM first goes only to the orphans, which are the processes whose parent has ended. As with the command itself,
+//! this lets each orphan wait for its children to finish. A child gets SIGTERM if it outlives its parent.
+//!
+//! Once half of `--grace` has passed, the children get SIGTERM even if their parent is still running. This is necessary
+//! because a shell runs its trap only after its current foreground command has ended. When all of `--grace` has passed,
+//! the remaining processes get SIGKILL. Daemons (see the module `descendants`) are left running.
 
 use std::{collections::HashMap, mem, time::Duration};
 
@@ -12,15 +15,18 @@ use tokio::time::Instant;
 use super::descendants::Descendants;
 use crate::output::spawn_print_stderr;
 
-/// The time in which an orphan may end by itself, as tee(1) does once it has written its input, or become a daemon.
+/// The delay between finding an orphaned process and sending it SIGTERM. In this time, the process may become a daemon
+/// or exit by itself, as tee(1) does once it has written all of its input.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 pub struct Leftovers {
     grace: Duration,
-    /// When each process gets TERM, or `None` if it has got it.
+    /// For each process, the time at which to send it SIGTERM, or `None` if the signal has been sent.
     term_at: HashMap<Pid, Option<Instant>>,
+    /// The time at which the first SIGTERM was sent. `grace` is counted from this time.
     first_term: Option<Instant>,
-    /// The processes that ran before the first TERM, and so are no cleanup.
+    /// The processes that existed before the first SIGTERM. A process that started later may be cleaning up in
+    /// response to the signal, so it is exempt from the SIGTERM that is sent after half of `grace`.
     existing_before_term: Vec<Pid>,
     has_killed: bool,
 }
@@ -30,7 +36,8 @@ impl Leftovers {
         Self { grace, term_at: HashMap::new(), first_term: None, existing_before_term: Vec::new(), has_killed: false }
     }
 
-    /// Sends the signals that are due, and returns whether only daemons remain. Until `may_signal`, it only looks.
+    /// Sends the signals that are due, and returns whether only daemons remain. Call this periodically. While
+    /// `may_signal` is false, the method only tracks the processes, and sends no SIGTERM.
     pub fn send_due_signals(&mut self, descendants: &Descendants, may_signal: bool) -> bool {
         let (daemons, mut work) = descendants.daemons_and_other_orphans();
         if work.is_empty() {

@@ -1,4 +1,24 @@
-//! `run`.
+//! The subcommand `run`, which runs the user's command while holding a named lock.
+//!
+//! # Processes
+//!
+//! On Linux, a run consists of two processes besides the command. The *launcher* is the process that the user started.
+//! It starts the *supervisor*, which holds the lock and runs the command. The module `launcher` explains why. On other
+//! systems, a single process does the supervisor's work.
+//!
+//! # The steps of a run
+//!
+//! 1. [`run`] connects to the server and makes an *attempt* on that connection. If the connection fails before the
+//!    command has started, `run` may reconnect and make another attempt. The command is started at most once.
+//! 2. The module `attempt` acquires the lock, either directly or through a singleton job. During the wait, the module
+//!    `waiting` prints who holds the lock, and the module `watchdog` checks that the connection is not stuck.
+//! 3. The module `supervise` starts the command, forwards signals to it, and enforces `--max-time`. Meanwhile, the
+//!    module `heartbeat` periodically confirms that the session still holds the lock. If the lock is lost, `supervise`
+//!    reacts as `--on-loss` specifies.
+//! 4. If the command was stopped or has crashed, the module `leftovers` ends the processes that the command left
+//!    running. The modules `descendants` and `processes` find those processes.
+//! 5. The module `attempt` records the result if the run is a job, and releases the lock. The watchdog limits the time
+//!    for this step.
 
 mod attempt;
 mod command;
@@ -26,7 +46,8 @@ use crate::{failure::Failure, output::print_stderr};
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// A connection that breaks after a longer wait may have been closed by a proxy or a firewall, because it was idle.
+/// If a connection breaks after waiting for longer than this, a proxy or a firewall may have closed it for being idle.
+/// The run then reconnects, even without `--timeout`.
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
 pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
@@ -54,8 +75,8 @@ pub async fn run(options: &RunOptions) -> Result<u8, Failure> {
             Err(NotRun::Disconnected(failure)) => failure,
         };
         wait.was_disconnected = connected.elapsed() > LONG_WAIT;
-        // Without a time limit, only a cut wait is retried. Otherwise the runs of a crontab would pile up unnoticed
-        // while the server is down.
+        // Without `--timeout`, retry only if the connection broke after a long wait. If we retried every failure, runs
+        // started by cron would pile up unnoticed while the server is down.
         let left = options.time_left(wait.start).or(wait.was_disconnected.then_some(Duration::MAX));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return Err(failure) };
         if options.verbose {

@@ -1,4 +1,4 @@
-//! The command line of `run`.
+//! The options of `run`. The `///` comments on clap's types and fields are the text of `--help`.
 
 use std::{env, ffi::OsString, time::Duration};
 
@@ -23,67 +23,71 @@ use crate::{
 const USAGE: &str = "named-lock run [OPTIONS] <NAME> [--] <COMMAND>...
        named-lock run [OPTIONS] <NAME> -c <SCRIPT>";
 
-/// Runs a command while a named lock is held: what flock(1) does for one host, for all hosts that use one server
+/// Runs a command while holding a named lock, like flock(1), but across all hosts that use the same server
 ///
-/// It waits in the server's queue. On a terminal, it says who holds the lock.
+/// If the lock is held, named-lock waits in the server's queue. On a terminal, it shows who holds the lock while it
+/// waits.
 ///
-/// Signals go to the command alone. If it was stopped, what it has left running gets TERM, and KILL after --grace. The
-/// lock is released last.
+/// Signals are forwarded only to the command, not to its children. If a signal stops the command, the processes that it
+/// leaves running get SIGTERM, and then SIGKILL after --grace. The lock is released last.
 ///
-/// If the lock is lost (its session was killed, or the server ended), another command may begin. A message says so at
-/// once, and the command is stopped: see --on-loss.
+/// The lock is lost if its session is killed or the server stops, and another command may then start. In that case,
+/// named-lock prints a message at once and stops its command (see --on-loss).
 ///
-/// A TIME is in seconds, or has units: 0.5, 250ms, "1m 30s", 2h, 1d.
+/// A TIME is a number of seconds or a duration with units, such as 0.5, 250ms, "1m 30s", 2h or 1d.
 #[derive(Args)]
 #[command(version, override_usage = USAGE, after_help = exit_status::RUN_HELP)]
 pub struct RunOptions {
-    /// The lock, if it is not the first argument. Of all commands with the same name on the same server, one runs at a
-    /// time
+    /// The name of the lock, as an alternative to giving it as the first argument. Commands that use the same name on
+    /// the same server run one at a time
     #[arg(long, value_parser = lock_name, required_unless_present = "words")]
     name: Option<LockName>,
 
-    /// Run at most N commands with this name at once, on all hosts together, N from 1 to 64. All of them must have the
-    /// same N. They don't exclude commands without this option
+    /// Allow up to N commands with this name to run at once, counted across all hosts. N is from 1 to 64, and must be
+    /// the same for all of these commands. They don't exclude commands that run without --permits
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64), group = "several")]
     permits: Option<u32>,
 
-    /// Run beside other commands that have this name with --shared, up to 64, and beside no exclusive one
+    /// Take a shared lock. Up to 64 commands with this name and --shared can run at once, but never together with an
+    /// exclusive command
     #[arg(short, long, group = "several")]
     shared: bool,
 
-    /// Run alone. This is the default
+    /// Take an exclusive lock. This is the default
     #[arg(short = 'x', visible_short_alias = 'e', long, conflicts_with = "several")]
     pub exclusive: bool,
 
-    /// Don't wait
+    /// Don't wait if the lock is held
     #[arg(short, long, visible_aliases = ["nonblock", "nb"], alias = "nonblocking", conflicts_with = "timeout")]
     no_wait: bool,
 
-    /// Wait for at most this time, also for a server that is down [default: for ever, but not for the server]
+    /// Wait at most this long for the lock, and keep reconnecting during that time if the server is down [default:
+    /// wait forever for the lock, but fail if the server is down]
     #[arg(short = 'w', long, visible_alias = "wait", value_name = "TIME", value_parser = wait, allow_hyphen_values = true)]
     timeout: Option<Duration>,
 
-    /// The exit status if the lock was not free in time, or the job is not due. With 0, there is no message either
+    /// The exit status to use if the lock was not free in time, or the job is not due. A status of 0 also suppresses
+    /// the message
     #[arg(short = 'E', long, value_name = "STATUS", default_value_t = exit_status::NOT_ACQUIRED)]
     pub conflict_exit_code: u8,
 
-    /// Say nothing if the lock is not free, or the job is not due. Errors and a lost lock are still reported
+    /// Print no message if the lock is not free, or the job is not due. Errors and a lost lock are still reported
     #[arg(short, long, conflicts_with = "verbose")]
     pub quiet: bool,
 
-    /// Report the wait, and why the command does not run
+    /// Report the progress of the wait, and the reason if the command is not run
     #[arg(long)]
     pub verbose: bool,
 
-    /// Give the command a fencing token in the variable NAMED_LOCK_TOKEN: a number that grows with each holder of this
-    /// lock, by which other systems can refuse writes that come too late. Needs the table of `named-lock init
-    /// --apply`. Not with --permits or --shared
+    /// Pass a fencing token to the command in the variable NAMED_LOCK_TOKEN. The token is a number that grows with
+    /// each holder of this lock, so other systems can use it to reject late writes from an earlier holder. Needs
+    /// the table that `named-lock init --apply` creates. Can't be combined with --permits or --shared
     #[arg(long, conflicts_with = "several")]
     pub fenced: bool,
 
-    /// Treat a read-only server, such as a replica or a former primary, as one that is down: wait for a writable one
-    /// within --timeout, or fail. If the server becomes read-only while the command runs, the lock is lost [default:
-    /// only warn]
+    /// Treat a read-only server, such as a replica or a former primary, as if it were down. With --timeout, wait for a
+    /// writable server, and otherwise fail. If the server becomes read-only while the command runs, the lock counts as
+    /// lost [default: only print a warning]
     #[arg(long)]
     pub require_writable: bool,
 
@@ -95,28 +99,30 @@ pub struct RunOptions {
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub max_time: Option<Duration>,
 
-    /// The time from SIGTERM to SIGKILL, for what a stopped command has left running, after --max-time, and after a
-    /// lost lock. After a loss, SIGKILL comes within --idle-limit in any case
+    /// The time between SIGTERM and SIGKILL. It applies after --max-time, after the lock is lost, and to processes
+    /// that a stopped command leaves running. After a lost lock, the time is shortened if necessary, so that
+    /// SIGKILL is sent within --idle-limit
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
     pub grace: Duration,
 
-    /// The server frees the lock if it hears nothing from this host for this time
+    /// Make the server free the lock if it receives nothing from this run for this long, for example after a network
+    /// failure
     #[arg(long, value_name = "TIME", value_parser = idle_limit, default_value = "1m")]
     pub idle_limit: Duration,
 
-    /// Accepted for flock(1), without effect: the command never inherits the connection
+    /// Accepted for compatibility with flock(1). Has no effect, because the command never inherits the connection
     #[arg(short = 'o', long = "close")]
     _close: bool,
 
-    /// Accepted for flock(1), without effect: a process has to keep the session alive
+    /// Accepted for compatibility with flock(1). Has no effect, because a separate process must keep the session alive
     #[arg(short = 'F', long = "no-fork", conflicts_with = "_close")]
     _no_fork: bool,
 
-    /// Run this script with $SHELL -c, or with /bin/sh
+    /// Run this script with $SHELL -c, or with /bin/sh -c if SHELL is not set
     #[arg(short = 'c', long = "command", value_name = "SCRIPT", conflicts_with = "words")]
     script: Option<OsString>,
 
-    /// The command, with its arguments; no shell in between
+    /// The command and its arguments. The command is run directly, without a shell
     #[arg(value_name = "COMMAND", required_unless_present = "script", trailing_var_arg = true)]
     words: Vec<OsString>,
 
@@ -129,18 +135,20 @@ pub struct RunOptions {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub enum OnLoss {
-    /// SIGTERM, and SIGKILL after --grace
+    /// Send SIGTERM, and then SIGKILL after --grace
     Term,
-    /// SIGKILL
+    /// Send SIGKILL at once
     Kill,
-    /// No signal: the command continues, and may overlap with another run
+    /// Send no signal. The command continues, and may overlap with another run
     Nothing,
 }
 
 impl RunOptions {
-    /// If the name was given as the first argument, returns the same command line with `--name`, to be parsed again.
+    /// If the lock name was given as the first positional argument, returns the command line rewritten to use `--name`.
+    /// The caller must parse that command line again. Returns `None` if `--name` was already given.
     ///
-    /// clap can't express a positional argument that exists only without an option.
+    /// This workaround is needed because clap can't express a positional argument that exists only when an option is
+    /// absent.
     pub fn with_name_as_option(&self) -> Result<Option<Vec<OsString>>, clap::Error> {
         if self.name.is_some() {
             return Ok(None);
@@ -148,7 +156,8 @@ impl RunOptions {
         let mut arguments: Vec<_> = env::args_os().collect();
         let mut option = OsString::from("--name=");
         option.push(arguments.remove(arguments.len() - self.words.len()));
-        // Other users of the server can see the names of locks, and a URL may contain a password.
+        // Reject a name that looks like a URL. It may contain a password, and other users of the server can see lock
+        // names.
         if option.to_string_lossy().contains("://") {
             let text = "give a server's URL with --url, and a lock name that looks like a URL with --name\n";
             return Err(clap::Error::raw(ErrorKind::InvalidValue, text));
@@ -161,14 +170,15 @@ impl RunOptions {
         self.name.as_ref().expect("a command line without `--name` is parsed again")
     }
 
-    /// Returns the program and its arguments.
+    /// Returns the user's command, as the program followed by its arguments.
     pub fn command(&self) -> Vec<OsString> {
         let Some(script) = &self.script else { return self.words.clone() };
         let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
         vec![shell.unwrap_or_else(|| SHELL.into()), "-c".into(), script.clone()]
     }
 
-    /// Returns the lock that is acquired first.
+    /// Returns the run's main lock: a permit, a shared lock or a plain lock. An exclusive run acquires
+    /// [`Self::lock_against_shared_runs`] after this lock.
     pub fn lock(&self) -> Result<NamedLock, Failure> {
         let name = self.name();
         let lock = match self.permits {
@@ -179,18 +189,21 @@ impl RunOptions {
         lock.map_err(Failure::usage)
     }
 
-    /// Returns the second lock of an exclusive run. A name that is too long to be shared needs none.
+    /// Returns the second lock that an exclusive run needs in order to exclude runs with `--shared`.
+    ///
+    /// Returns `None` for runs with `--permits`, `--shared`, `--lock-per-key` or `--per-database`. Also returns `None`
+    /// if the name is too long for a shared lock, because no shared run can have that name.
     pub fn lock_against_shared_runs(&self) -> Option<NamedLock> {
         let is_exclusive = self.permits.is_none() && !self.shared && !self.job.lock_per_key && !self.job.per_database;
         SharedLock::new(self.name()).ok().filter(|_| is_exclusive).map(|lock| lock.exclusive())
     }
 
-    /// Returns what remains of a wait that began at `start`, or `None` if the wait is endless.
+    /// Returns the time that remains for a wait that began at `start`, or `None` if the wait has no time limit.
     pub fn time_left(&self, start: Instant) -> Option<Duration> {
         if self.no_wait { Some(Duration::ZERO) } else { Some(self.timeout?.saturating_sub(start.elapsed())) }
     }
 
-    /// Returns whether a run that is skipped with this status says nothing.
+    /// Returns whether to suppress the message when the command is skipped and the program exits with `status`.
     pub fn is_quiet(&self, status: u8) -> bool {
         self.quiet || (status == exit_status::OK && !self.verbose)
     }

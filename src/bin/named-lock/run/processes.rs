@@ -12,7 +12,8 @@ use rustix::process::Pid;
 pub struct Process {
     pub pid: Pid,
     pub parent: Pid,
-    /// 0 if the session began outside this container, and on systems other than Linux.
+    /// The id of the process's Unix session (see setsid(2)). It is 0 if the session began outside this container, and
+    /// always 0 on systems other than Linux.
     pub session: i32,
 }
 
@@ -32,7 +33,8 @@ pub fn own_session() -> i32 {
 }
 
 fn from_proc() -> Option<Vec<Process>> {
-    // In the /proc of another PID namespace, the numbers mean other processes.
+    // Don't use a `/proc` that belongs to another PID namespace, because its process ids refer to different processes
+    // than ours do.
     if fs::read_link("/proc/self").ok()?.to_str()? != process::id().to_string() {
         return None;
     }
@@ -42,7 +44,8 @@ fn from_proc() -> Option<Vec<Process>> {
 }
 
 fn from_stat(folder: &Path) -> Option<Process> {
-    // The format is "pid (name) state parent group session …", and the name may contain any bytes.
+    // The format is "pid (name) state parent group session …". The name may contain any bytes, so split at the last
+    // closing parenthesis.
     let stat = fs::read(folder.join("stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');

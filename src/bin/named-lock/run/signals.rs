@@ -1,4 +1,4 @@
-//! Catches signals, and tells their kinds apart.
+//! Catches signals, and classifies them as [`Event`]s.
 
 use std::{
     fs, io,
@@ -18,7 +18,8 @@ use signal_hook::{
     },
 };
 
-/// The launcher reports Ctrl-C to the supervisor with this signal, which processes ignore by default.
+/// The signal with which the launcher process reports Ctrl-C to the supervisor process. Processes ignore SIGURG by
+/// default.
 pub const KEYBOARD_INTERRUPT: Signal = Signal::URG;
 
 const TERMINATING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT];
@@ -39,20 +40,22 @@ pub enum Event {
     Child,
     /// A signal that asks the command to stop.
     Terminate(Signal),
-    /// Any other signal for the command.
+    /// A signal that is passed on to the command, but is not a request to stop.
     Forward(Signal),
-    /// The terminal has sent INT or QUIT to the command. Many programs would skip their cleanup after a second one.
+    /// The terminal has sent SIGINT or SIGQUIT, which the command has received directly. We don't forward the signal,
+    /// because many programs skip their cleanup if they receive it twice.
     KeyboardInterrupt,
 }
 
-/// Which signals have arrived, of those that [`reraise`] repeats. QUIT is left out, because it would dump core.
+/// For each signal that [`reraise`] can raise again, a flag that is set once this process has received the signal.
+/// SIGQUIT is left out, because raising it would dump core.
 static RECEIVED: LazyLock<[(Signal, Arc<AtomicBool>); 3]> =
     LazyLock::new(|| [Signal::INT, Signal::TERM, Signal::HUP].map(|signal| (signal, Arc::default())));
 
 pub struct Signals(SignalsInfo<WithOrigin>);
 
 impl Signals {
-    /// From now on, signals are queued instead of ending this process.
+    /// Installs the signal handlers. From then on, the caught signals are queued instead of ending this process.
     pub fn catch() -> io::Result<Self> {
         let is_wanted = not_ignored();
         let caught = TERMINATING.iter().chain(FORWARDED).copied().filter(is_wanted);
@@ -63,38 +66,42 @@ impl Signals {
         Ok(Self(signals))
     }
 
-    /// Calls `handle` in a new thread.
+    /// Spawns a thread that calls `handle` for each event.
     pub fn for_each(mut self, handle: impl FnMut(Event) + Send + 'static) -> io::Result<()> {
         let receive = move || self.0.forever().filter_map(event).for_each(handle);
         thread::Builder::new().name("signals".into()).spawn(receive).map(drop)
     }
 }
 
-/// Returns a flag that the next request to stop sets.
+/// Returns a flag that becomes true when this process next receives a signal that asks it to stop.
 pub fn stop_flag() -> Arc<AtomicBool> {
     let flag = Arc::<AtomicBool>::default();
     for signal in TERMINATING.into_iter().filter(not_ignored()).chain([KEYBOARD_INTERRUPT]) {
-        // This fails only for a signal that can't be caught.
+        // Registration fails only for signals that can't be caught, and none of these signals is of that kind.
         let _ = signal_hook::flag::register(signal.as_raw(), flag.clone());
     }
     flag
 }
 
-/// Keeps the terminal from stopping this process. Unlike ignoring the signals, this is not inherited.
+/// Prevents job control signals, such as the SIGTSTP of Ctrl-Z, from suspending this process. Catches the signals
+/// instead of ignoring them, because the command would inherit an ignored signal.
 pub fn survive_job_control() -> io::Result<()> {
     let mut stops = [Signal::TSTP, Signal::TTIN, Signal::TTOU].into_iter().filter(not_ignored());
     stops.try_for_each(|signal| signal_hook::flag::register(signal.as_raw(), Arc::default()).map(drop))
 }
 
-/// Returns whether the supervisor survives this signal once the command runs.
+/// Returns whether `signal` is one of those that the supervisor process catches, and therefore survives, once the
+/// command runs.
 pub fn is_caught(signal: i32) -> bool {
     TERMINATING.iter().chain(FORWARDED).any(|caught| caught.as_raw() == signal)
 }
 
-/// Dies of the signal that has ended the command, if this process received it too. A shell stops its script only then.
+/// Terminates this process with the signal that ended the command, if this process has received the same signal. A
+/// calling shell aborts its script only if its child died of the signal, and not if the child merely exited with 128 +
+/// N.
 pub fn reraise(status: u8) {
     for (signal, received) in RECEIVED.iter() {
-        // The first process of a container can't die of its own signal.
+        // Skip this in PID 1 of a container, which can't be killed by a signal that it sends to itself.
         if i32::from(status) == 128 + signal.as_raw() && received.load(SeqCst) && std::process::id() != 1 {
             let _ = emulate_default_handler(signal.as_raw());
         }
@@ -111,8 +118,10 @@ fn event(origin: Origin) -> Option<Event> {
     })
 }
 
-/// Returns a filter for the signals that may be caught. Those that `nohup` or the like has ignored must stay so, or the
-/// command would not inherit that. Only Linux lists them.
+/// Returns a filter that accepts the signals that this process does not ignore.
+///
+/// If `nohup` or a similar program has set a signal to be ignored, we must not catch that signal, or the command would
+/// not inherit the setting. Only Linux lists the ignored signals, so on other systems the filter accepts every signal.
 fn not_ignored() -> impl Fn(&Signal) -> bool + Copy {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

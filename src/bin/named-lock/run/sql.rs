@@ -1,4 +1,4 @@
-//! The queries for which the library has no function.
+//! The queries that `run` needs and that the library does not provide.
 
 use std::time::Duration;
 
@@ -14,14 +14,18 @@ const MAX_TABLE_WAIT: u64 = 365 * 24 * 60 * 60;
 
 pub struct Session {
     pub id: u64,
-    /// The server's setting may be shorter than `--idle-limit`.
+    /// The session's `wait_timeout`. It can be shorter than `--idle-limit` if the server is configured with a shorter
+    /// timeout.
     pub idle_limit: Duration,
     pub is_read_only: bool,
     /// Whether MariaDB's `max_statement_time` is set.
     pub limits_statements: bool,
 }
 
-/// Only MariaDB reads `/*M! */`, and only MySQL `/*!50700 */`. A MariaDB without InnoDB would refuse
+/// Queries the connection id and the settings of the current session.
+///
+/// Only MariaDB executes the `/*M! */` comments in the query, and only MySQL executes `/*!50700 */`. On MariaDB, the
+/// query looks up `innodb_read_only` in `information_schema`, because a server without InnoDB would reject
 /// `@@innodb_read_only`.
 pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     let query = sql::<(Unsigned<BigInt>, Unsigned<BigInt>, Bool, Bool)>(
@@ -33,36 +37,40 @@ pub async fn session(conn: &mut AsyncMysqlConnection) -> QueryResult<Session> {
     Ok(Session { id, idle_limit: Duration::from_secs(seconds), is_read_only, limits_statements })
 }
 
-/// Omits MariaDB's `innodb_read_only`, which changes only with a restart, and whose query would fill the slow log.
+/// Returns whether the server is now read-only. This check runs with each heartbeat, so it omits MariaDB's
+/// `innodb_read_only`. That setting changes only with a restart, and querying it would fill the slow query log.
 pub async fn has_become_read_only(conn: &mut AsyncMysqlConnection) -> QueryResult<bool> {
     let query =
         "SELECT CAST(@@GLOBAL.read_only AS CHAR) NOT IN ('0', 'OFF') /*!50700 OR @@GLOBAL.innodb_read_only */ LIMIT 1";
     sql::<Bool>(query).get_result(conn).await
 }
 
-/// MariaDB's limit would end the wait for the lock. The library overrides MySQL's by itself.
+/// Disables MariaDB's `max_statement_time` for this session, because that limit would end the wait for the lock. The
+/// library itself overrides MySQL's equivalent, `max_execution_time`.
 pub async fn lift_statement_limit(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
     conn.batch_execute("SET SESSION max_statement_time = 0").await
 }
 
-/// Limits each wait for a locked table or row. A limit in the client alone would leave the session waiting, with its
-/// named locks.
+/// Sets the server's timeouts for waiting on a locked table or row. A timeout in the client would not be enough,
+/// because the session would keep waiting on the server and keep its named locks.
 pub async fn limit_table_waits(conn: &mut AsyncMysqlConnection, limit: Duration) -> QueryResult<()> {
     let seconds = limit.as_secs().clamp(2, MAX_TABLE_WAIT);
     let for_tables = format!("SET SESSION lock_wait_timeout = {seconds}");
     match conn.batch_execute(&format!("{for_tables}, innodb_lock_wait_timeout = {seconds}")).await {
         Ok(()) => Ok(()),
-        // The server may have no InnoDB.
+        // The server may not have InnoDB, so retry without the InnoDB variable.
         Err(_) => conn.batch_execute(&for_tables).await,
     }
 }
 
-/// Lets the server end the session. diesel-async would only close the socket, for which MariaDB logs a warning.
+/// Disconnects by asking the server to end the session. Dropping the connection would only close the socket, and
+/// MariaDB logs a warning when that happens.
 pub async fn disconnect(mut conn: AsyncMysqlConnection) {
     let _ = conn.batch_execute("ROLLBACK AND NO CHAIN RELEASE").await;
 }
 
-/// Returns whether a session of the same account is executing a statement, which needs no privilege.
+/// Returns whether the session with the connection id `id` is executing a statement. That session must belong to the
+/// same account as `conn`, so that the query needs no privilege.
 pub async fn is_executing(conn: &mut AsyncMysqlConnection, id: u64) -> QueryResult<bool> {
     let query = format!(
         "SELECT COUNT(*) > 0 FROM information_schema.PROCESSLIST WHERE ID = {id} AND COMMAND IN ('Query', 'Prepare', 'Execute') LIMIT 1"

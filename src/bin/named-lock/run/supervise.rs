@@ -1,4 +1,4 @@
-//! Runs the command, and decides when its work has ended.
+//! Runs the command, forwards signals to it, and decides when its work has ended so that the lock may be released.
 
 use std::{pin::pin, time::Duration};
 
@@ -17,17 +17,22 @@ use super::{
 };
 use crate::{exit_status, failure::Failure, output::spawn_print_stderr};
 
-/// How often children are reaped without a SIGCHLD, which the parent of this process may have blocked.
+/// The interval at which we check for ended child processes even without a SIGCHLD. That signal may never arrive,
+/// because this process may have inherited a signal mask that blocks it.
 const POLL: Duration = Duration::from_millis(250);
 
-/// How long the launcher may take to report a signal that has reached the command directly.
+/// The time that we allow the launcher process for reporting a signal, such as Ctrl-C, that has already reached the
+/// command directly.
 const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 
-/// A command that outlives a SIGHUP by this time, and then succeeds, has taken it for a reload.
+/// If the command keeps running for this long after a SIGHUP and then exits with 0, we assume that it treated the
+/// signal as a request to reload, and not as a request to stop.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
-/// Returns the command's exit status. `lost` completes if the lock is lost, with the time by which the command must be
-/// gone.
+/// Runs the command, and returns its exit status once the lock may be released.
+///
+/// The future `lost` must complete if the lock is lost. Its output is the deadline by which the command must have
+/// ended.
 pub async fn supervise(
     options: &RunOptions,
     variables: &Variables,
@@ -57,23 +62,26 @@ pub async fn supervise(
     }
 }
 
-/// The command and its descendants.
+/// The state of the running command and its descendants.
 struct SupervisedCommand<'a> {
     options: &'a RunOptions,
     command: Pid,
     descendants: Descendants,
-    /// How and when the command itself has ended.
+    /// The wait status and the end time of the command's own process, once that process has been reaped.
     ended: Option<(WaitStatus, Instant)>,
     leftovers: Leftovers,
     /// The last signal that asked the command to stop.
     stop_signal: Option<Signal>,
-    /// When the last SIGHUP came, unless another signal has asked the command to stop.
+    /// The time of the last SIGHUP. This is `None` once any other signal has asked the command to stop.
     hangup_at: Option<Instant>,
-    /// Whether all descendants were signalled, after a loss or a timeout.
+    /// Whether we have signalled all descendants, because the lock was lost or `--max-time` expired.
     is_aborted: bool,
+    /// Whether the terminal has sent SIGINT or SIGQUIT to the command, as it does for Ctrl-C.
     was_interrupted: bool,
     has_timed_out: bool,
+    /// The time at which `--max-time` expires.
     time_out_at: Option<Instant>,
+    /// The time at which all descendants get SIGKILL.
     kill_at: Option<Instant>,
 }
 
@@ -96,24 +104,31 @@ impl<'a> SupervisedCommand<'a> {
         })
     }
 
-    /// Returns the command's status once the lock may be released.
+    /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
+    /// the command's exit status once the lock may be released, and `None` until then.
     fn exit_status(&mut self) -> Option<u8> {
         let has_descendants = self.reap() | self.descendants.has_orphans();
         let (status, at) = self.ended?;
         let is_over = if !has_descendants || self.is_aborted {
             !has_descendants
         } else if self.is_normal_exit(status) {
-            // What remains after a normal end is a daemon. After any other end, it may be unfinished work.
+            // After a normal exit, we treat the remaining processes as daemons and leave them running. But first wait
+            // briefly, because the launcher may still report a signal that makes the exit abnormal.
             at.elapsed() >= SIGNAL_DELAY
         } else {
-            // Ctrl-C has reached the leftovers too, so they may be cleaning up.
+            // After an abnormal exit, the remaining processes may be unfinished work, so end them. If Ctrl-C was the
+            // only signal, they have received it as well and may be cleaning up, so give them `--grace` before sending
+            // SIGTERM.
             let may_signal = !self.was_interrupted || self.stop_signal.is_some() || at.elapsed() >= self.options.grace;
             self.leftovers.send_due_signals(&self.descendants, may_signal)
         };
         is_over.then(|| exit_status::from_wait_status(status))
     }
 
-    /// An interactive command may handle Ctrl-C and succeed later.
+    /// Returns whether the command exited by itself, as opposed to being stopped or killed.
+    ///
+    /// An exit with status 0 also counts as normal after Ctrl-C, because an interactive command may handle Ctrl-C and
+    /// carry on. The same applies after a SIGHUP that the command treated as a request to reload.
     fn is_normal_exit(&self, status: WaitStatus) -> bool {
         let was_reloaded = status.exit_status() == Some(0)
             && self.hangup_at.zip(self.ended).is_some_and(|(hangup, (_, end))| end >= hangup + RELOAD_TIME);
@@ -122,7 +137,7 @@ impl<'a> SupervisedCommand<'a> {
             && status.exit_status().is_some_and(|code| code == 0 || !self.was_interrupted)
     }
 
-    /// Returns whether any child remains.
+    /// Reaps all children that have ended, and records the end of the command. Returns whether any child remains.
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
@@ -136,7 +151,8 @@ impl<'a> SupervisedCommand<'a> {
         }
     }
 
-    /// Returns the command's process id, unless another process may have it by now.
+    /// Returns the command's process id, or `None` once the command has been reaped and the system may have reused the
+    /// id.
     fn running_pid(&self) -> Option<Pid> {
         self.ended.is_none().then_some(self.command)
     }
@@ -158,12 +174,15 @@ impl<'a> SupervisedCommand<'a> {
             self.hangup_at = may_reload.then(Instant::now);
         }
         match event {
-            // When a signal is repeated, the command may have started a daemon in response to the first.
+            // Record the sessions (see setsid(2)) of the command's processes, but not again for a repeated signal. The
+            // command may have started a daemon in response to the first signal, and that daemon must not count as
+            // unfinished work.
             Event::Terminate(signal) if self.stop_signal != Some(signal) => {
                 self.stop_signal = Some(signal);
                 self.descendants.record_work_sessions(self.running_pid());
             }
-            // Ctrl-C reaches the command first, which may have left its session in response.
+            // Ctrl-C reaches the command before we learn of it, and the command may have responded by moving to a new
+            // session (see setsid(2)). Pass `None`, so that such a session does not count as unfinished work.
             Event::KeyboardInterrupt => {
                 self.was_interrupted = true;
                 self.descendants.record_work_sessions(None);
@@ -207,6 +226,7 @@ impl<'a> SupervisedCommand<'a> {
         }
     }
 
+    /// Sends SIGTERM to all descendants, and schedules SIGKILL for the end of `--grace`.
     fn terminate(&mut self) {
         self.signal_all(Signal::TERM);
         if let Some(deadline) = Instant::now().checked_add(self.options.grace) {

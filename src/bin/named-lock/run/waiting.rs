@@ -1,4 +1,4 @@
-//! What is told on a terminal while the lock is waited for.
+//! Prints progress messages while `run` waits for the lock.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::{failure::Failure, output::spawn_print_stderr, server::Address};
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// Tells who holds the lock, and for how long, at ever longer intervals until it is aborted.
+/// Prints who holds the lock and for how long, at growing intervals, until the task is aborted.
 ///
-/// It uses connections of its own, because the main one is waiting in the server's queue.
+/// The queries use separate connections, because the main connection is blocked in the server's queue for the lock.
 pub async fn report(address: Address, lock: NamedLock) {
     let (name, start) = (&lock.names()[0], Instant::now());
     let mut first_seen = (None, start);
@@ -30,7 +30,8 @@ pub async fn report(address: Address, lock: NamedLock) {
         }
         has_failed = holders.is_err();
         let Ok(holders) = holders else { continue };
-        // Only a success limits the pause, because the server blocks a host after too many abandoned handshakes.
+        // Cap the pause only after a successful query. After failures, the pause keeps growing, because the server
+        // blocks a host that leaves too many handshakes unfinished.
         pause = pause.min(LONGEST_PAUSE);
         let held = holders.first().map_or_else(String::new, |holder| {
             if first_seen.0 != Some(holder.connection_id) {

@@ -1,4 +1,8 @@
-//! Bounds the waits for the server before and after the command. While the command runs, the heartbeat does that.
+//! Detects a connection that is stuck before the command starts or after it has ended. While the command runs, the
+//! module `heartbeat` does that instead.
+//!
+//! During the wait for the lock, the watchdog sends *probes*. A probe opens a second connection and checks that the
+//! server still has our waiting session, or that somebody holds the lock.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -16,22 +20,26 @@ use crate::{
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// With this, a new server is found within a minute: a probe that hangs, this pause, and two probes with an interval.
+/// The longest pause between two probes. It is short enough to detect a failover within a minute. That minute must
+/// cover a probe that times out, this pause, and two more probes that are [`PROBE_INTERVAL`] apart.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// A single probe may find the lock free because it is just changing hands.
+/// The number of consecutive probes that must find our waiting session gone. One probe is not enough, because it may
+/// see the lock as free while the lock passes from one holder to the next.
 const MAX_FAILED_PROBES: u32 = 2;
 
-/// After a signal, a healthy server has at least this time to record the run.
+/// If a signal asks us to stop after the command has ended, we keep waiting for at least this long, so that a healthy
+/// server can still record the run.
 const STOP_DELAY: Duration = Duration::from_secs(2);
 
 const DENIED: &str = "but may miss a failover until --password-file has the new password or the run is restarted";
 
+/// The progress of an attempt: waiting for the lock, running the command, or finishing after the command has ended.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Phase {
     Waiting,
     Running,
-    /// With the command's exit status.
+    /// The command has ended with this exit status.
     Ended(u8),
 }
 
@@ -40,12 +48,15 @@ pub struct Watchdog<'a> {
     pub lock: &'a NamedLock,
     /// The connection id of the session that waits.
     pub session: u64,
+    /// The time limit for everything before the command starts, including the wait for the lock.
     pub limit_before: Duration,
+    /// The time limit for recording the run and releasing the lock after the command has ended.
     pub limit_after: Duration,
 }
 
 impl Watchdog<'_> {
-    /// Completes when the connection should be abandoned, with the phase in which it is stuck.
+    /// Completes when the caller should stop waiting for the connection. Returns the phase in which the connection is
+    /// stuck.
     pub async fn expired(&self, mut phases: watch::Receiver<Phase>) -> Phase {
         loop {
             let phase = *phases.borrow_and_update();
@@ -59,10 +70,11 @@ impl Watchdog<'_> {
         }
     }
 
-    /// Probes on other connections, because the waiting one would lose its place in the server's queue.
+    /// Completes when probes show that the server no longer has our waiting session. The probes use separate
+    /// connections, because interrupting the waiting connection would cost it its place in the server's queue.
     ///
-    /// A probe without a response proves nothing, because a full proxy looks like a dead server. TCP keepalive tells
-    /// those apart.
+    /// A probe that gets no response does not count as a failure, because a proxy at its connection limit looks the
+    /// same as a dead server. TCP keepalive on the waiting connection detects a dead server instead.
     async fn connection_dead(&self) {
         let (mut failed, mut pause, mut was_denied) = (0, PROBE_INTERVAL, false);
         while failed < MAX_FAILED_PROBES {
@@ -78,15 +90,18 @@ impl Watchdog<'_> {
             was_denied = denial.is_some();
             let is_gone = probed.and_then(Result::ok);
             failed = if is_gone == Some(true) { failed + 1 } else { 0 };
-            // The server counts abandoned handshakes, and blocks a host after too many.
+            // Back off if the probe got no result. The server counts unfinished handshakes, and blocks a host that
+            // causes too many of them.
             pause = if is_gone.is_some() { PROBE_INTERVAL } else { LONGEST_PAUSE.min(pause * 2) };
         }
     }
 
-    /// Returns whether the lock is free although our session does not wait for it, as after a failover.
+    /// Returns whether the lock is free and our session is not waiting for it on the server. This happens after a
+    /// failover, when new connections reach a different server than the waiting connection did.
     async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
         let mut conn = self.address.connect_unless_denied().await?;
-        // The process list alone would mislead behind a proxy, which may change the session until a lock is requested.
+        // Also require that the lock is free, because the process list alone is unreliable behind a proxy. Until we
+        // request a lock, a proxy may move us to another session, so `self.session` may be out of date.
         let is_free = holders(&mut conn, self.lock).await.is_ok_and(|holders| holders.is_empty());
         let is_gone = is_free && sql::is_executing(&mut conn, self.session).await == Ok(false);
         sql::disconnect(conn).await;
@@ -94,7 +109,7 @@ impl Watchdog<'_> {
     }
 }
 
-/// Completes a little after a signal that asks this process to stop.
+/// Completes about [`STOP_DELAY`] after this process receives a signal that asks it to stop.
 async fn stop_requested() {
     let is_stopped = signals::stop_flag();
     while !is_stopped.load(SeqCst) {

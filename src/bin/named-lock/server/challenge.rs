@@ -1,12 +1,13 @@
-//! Works around a bug of the driver, which fails one login in 256 with MariaDB's ed25519 and PARSEC.
+//! Works around a driver bug that makes one login in 256 fail with MariaDB's authentication plugins ed25519 and PARSEC.
 //!
-//! Their challenge is 32 random bytes, of which mysql_common 0.37 drops the last if it is zero. With ed25519, the
-//! server then refuses the right password. With PARSEC, the driver panics. This module can go once diesel-async and
-//! mysql_async use mysql_common 0.38.2 or newer.
+//! With these plugins, the server sends a challenge of 32 random bytes. mysql_common 0.37 drops the last byte if it is
+//! zero. With ed25519, the server then refuses the correct password. With PARSEC, the driver panics. This module can be
+//! removed once diesel-async and mysql_async use mysql_common 0.38.2 or newer.
 
 use mysql_async::{Conn, Error, Opts};
 
-/// A waiting run logs in 8,640 times a day, so it draws two such challenges in a row about once a week.
+/// The number of login attempts when a failure may be due to the driver bug. Two attempts would be too few: a waiting
+/// run logs in 8,640 times a day, so it would hit the bug twice in a row about once a week.
 const ATTEMPTS: usize = 3;
 
 /// The authentication plugin of the last successful login.
@@ -19,13 +20,15 @@ pub enum Plugin {
 }
 
 impl Plugin {
-    /// Asking the server would cost a round trip, and the driver names the plugin only in its debug output. That output
-    /// contains the password, so it must reach no message.
+    /// Detects the plugin from the connection's `Debug` output, which is the only place where the driver reveals it.
+    /// Querying the server would cost a round trip. The `Debug` output contains the password, so it must never be
+    /// included in a message.
     pub fn of(conn: &Conn) -> Self {
         if format!("{conn:?}").contains("auth_plugin: Ed25519") { Self::Ed25519 } else { Self::Other }
     }
 
-    /// Returns after how many refusals the password counts as wrong.
+    /// Returns how many times the server must refuse `password` before we treat it as wrong instead of blaming the
+    /// driver bug.
     pub fn max_refusals(self, password: Option<&str>) -> usize {
         match self {
             Self::Unknown if is_given(password) => 2,
@@ -35,7 +38,8 @@ impl Plugin {
     }
 }
 
-/// `log_in` must report a panic of the driver as [`Error::Other`].
+/// Calls `log_in`, and retries if the driver panicked, for up to [`ATTEMPTS`] attempts in all. `log_in` must report a
+/// panic of the driver as [`Error::Other`].
 pub async fn retry_after_panic<F>(opts: &Opts, log_in: impl Fn() -> F) -> F::Output
 where
     F: Future<Output = mysql_async::Result<Conn>>,
@@ -49,7 +53,8 @@ where
     log_in().await
 }
 
-/// Without a password, both plugins fail with any challenge.
+/// Returns whether there is a non-empty password. Without a password, ed25519 and PARSEC fail with every challenge, so
+/// a retry can't help.
 fn is_given(password: Option<&str>) -> bool {
     password.is_some_and(|password| !password.is_empty())
 }

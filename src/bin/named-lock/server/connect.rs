@@ -1,4 +1,4 @@
-//! A connection to the server.
+//! Opens connections to the server, and classifies and explains the errors of failed logins.
 
 use std::{
     error::Error,
@@ -23,22 +23,26 @@ use super::{
 };
 use crate::failure::Failure;
 
-/// The time limit of each step, for a host that does not respond.
+/// The default time limit for each step, such as a login or a query, in case the server does not respond.
 pub const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Processes that share a password file would otherwise try a new password at the same moment. If the server does not
-/// have it yet, their failures would add up and block the account before one of them has fallen back to the old one.
+/// The upper limit of the random delay before a login with a new password.
+///
+/// Without the delay, all processes that share a password file would try a new password at the same moment. If the
+/// server does not have that password yet, their failed logins would add up, and the server could block the account
+/// before any process has fallen back to the old password.
 const MAX_JITTER: Duration = Duration::from_secs(2);
 
 /// The error numbers of a server that is full (1040, 1203, 1226), not ready (1047, 3032), or shutting down (1053, 1317,
 /// 1927).
 const TRANSIENT_ERRORS: [u16; 8] = [1040, 1203, 1226, 1047, 3032, 1053, 1317, 1927];
 
-/// The error numbers of a wrong password, and of a login without the encryption that the account requires.
+/// The error numbers for "access denied". The server sends them for a wrong password, and also for an unencrypted login
+/// to an account that requires encryption.
 const DENIED: [u16; 2] = [1045, 1698];
 const SERVER_REQUIRES_ENCRYPTION: u16 = 3159;
 
-/// The first byte of the packet that asks for another authentication plugin.
+/// The first byte of the packet with which the server asks the client to switch to another authentication plugin.
 const AUTH_SWITCH: u8 = 0xfe;
 
 const DRIVER_PANICKED: &str =
@@ -47,7 +51,7 @@ const DRIVER_PANICKED: &str =
 #[derive(Clone)]
 pub struct ConnectError {
     pub text: String,
-    /// Whether waiting may help. It does not with a wrong password or certificate.
+    /// Whether a later attempt may succeed. This is false for a wrong password or an invalid certificate, for example.
     pub is_transient: bool,
     /// Whether the server has refused the password.
     pub is_denied: bool,
@@ -64,14 +68,16 @@ impl Address {
         self.connect_with_time_left(None).await
     }
 
-    /// `left` limits the pause before a new password, but not the login.
+    /// Connects, and tries even a password that the server has refused before. `left` caps the random delay before a
+    /// new password is tried, but does not limit the login itself.
     pub async fn connect_with_time_left(&self, left: Option<Duration>) -> Result<AsyncMysqlConnection, ConnectError> {
         self.passwords().forget_refusals();
         self.try_passwords(left).await
     }
 
-    /// For connections that are opened again and again. Instead of repeating a password that counts as wrong, it
-    /// returns the earlier error.
+    /// Connects, unless the available passwords are already known to be wrong. In that case, returns the earlier error
+    /// without contacting the server. Use this for connections that are opened periodically, because repeated failed
+    /// logins may block the account.
     pub async fn connect_unless_denied(&self) -> Result<AsyncMysqlConnection, ConnectError> {
         self.try_passwords(None).await
     }
@@ -93,7 +99,8 @@ impl Address {
 
     async fn try_connect(&self, opts: &Opts) -> Result<AsyncMysqlConnection, ConnectError> {
         let conn = retry_after_panic(opts, || self.log_in(opts)).await.map_err(|error| {
-            // The driver's error does not name a file that it can't read.
+            // If a certificate or key file is unreadable, report that file, because the driver's error does not name
+            // it.
             let mut files = self.tls.files().filter(|_| opts.ssl_opts().is_some());
             match files.find_map(|file| Some(format!("{file}: {}", fs::read(file).err()?))) {
                 Some(unreadable) => self.error(unreadable, false),
@@ -107,6 +114,7 @@ impl Address {
         AsyncMysqlConnection::try_from(conn).await.map_err(|error| self.error(error, true))
     }
 
+    /// Logs in. With `ssl_mode=preferred`, retries without encryption if the server does not support TLS.
     async fn log_in(&self, opts: &Opts) -> mysql_async::Result<Conn> {
         match connect_catching_panic(opts.clone()).await {
             Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.tls.is_optional() => {
@@ -127,8 +135,10 @@ fn jitter(left: Option<Duration>) -> Duration {
     longest / 1000 * (RandomState::new().hash_one(()) % 1000) as u32
 }
 
-/// Turns a panic of the driver into an error, without its message. Only the server knows the account's plugin, so the
-/// logins at which the driver panics can't be refused beforehand.
+/// Opens a connection. If the driver panics, suppresses the panic message and returns an error instead.
+///
+/// The driver panics during some logins with certain authentication plugins. We can't reject those logins in advance,
+/// because only the server knows which plugin the account uses.
 async fn connect_catching_panic(opts: Opts) -> mysql_async::Result<Conn> {
     let mut login = Conn::new(opts);
     poll_fn(|context| {
@@ -141,11 +151,13 @@ async fn connect_catching_panic(opts: Opts) -> mysql_async::Result<Conn> {
     .await
 }
 
-/// Bounds queries that would wait without end for an unresponsive server or a locked table.
+/// Runs `queries`, and fails if they take longer than [`RESPONSE_LIMIT`]. Without the limit, an unresponsive server or
+/// a locked table could block them forever.
 pub async fn with_response_limit<T>(queries: impl Future<Output = T>) -> Result<T, Failure> {
     timeout(RESPONSE_LIMIT, queries).await.map_err(|_| Failure::no_response())
 }
 
+/// Returns the message for a failed login, followed by a hint if the likely cause is known.
 fn explain(error: &mysql_async::Error, opts: &Opts) -> String {
     let text = root_cause(error);
     let remedy = match error {
@@ -166,7 +178,8 @@ fn is_denied(error: &mysql_async::Error) -> bool {
     matches!(error, mysql_async::Error::Server(error) if DENIED.contains(&error.code)) || wants_next_plugin(error)
 }
 
-/// MariaDB asks for an account's next plugin if the password does not fit the first. The driver can't follow it.
+/// Returns whether the login failed because the server asked for another authentication plugin. MariaDB does that if an
+/// account has several plugins and the first one refuses the password. The driver can't follow that request.
 fn wants_next_plugin(error: &mysql_async::Error) -> bool {
     let mysql_async::Error::Driver(DriverError::UnexpectedPacket { payload }) = error else { return false };
     payload.starts_with(&[AUTH_SWITCH])
@@ -175,7 +188,7 @@ fn wants_next_plugin(error: &mysql_async::Error) -> bool {
 fn is_transient(error: &mysql_async::Error) -> bool {
     match error {
         mysql_async::Error::Server(error) => TRANSIENT_ERRORS.contains(&error.code),
-        // A failed TLS handshake is `InvalidData`.
+        // The driver reports a failed TLS handshake as `InvalidData`, and a retry would not fix that failure.
         mysql_async::Error::Io(IoError::Io(error)) => {
             !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied)
         }
@@ -183,7 +196,7 @@ fn is_transient(error: &mysql_async::Error) -> bool {
     }
 }
 
-/// The others only name its kind.
+/// Returns the message of the root cause. The outer errors only say what kind of failure it was.
 fn root_cause(error: &dyn Error) -> String {
     let mut root_cause = error;
     while let Some(source) = root_cause.source() {

@@ -1,14 +1,16 @@
 //! Reads `DATABASE_URL` from an application's `.env` file.
 //!
-//! The syntax is that of dotenvy, which Diesel uses. That crate silently expands unset variables and `${NAME:-default}`
-//! to nothing, which can lead to another server, and it loses the rest of a file after a lone quote.
+//! The syntax is that of dotenvy, the crate that Diesel uses. We have our own parser for two reasons. First, dotenvy
+//! silently expands unset variables and `${NAME:-default}` to an empty string, so the URL could point to the wrong
+//! server. Second, dotenvy loses the rest of a file after an unmatched quote.
 
 use std::{collections::HashMap, env, path::Path};
 
 use super::text_file::TextFile;
 use crate::failure::Failure;
 
-/// A value, or why it can't be expanded. That matters only if the URL depends on it.
+/// The expanded value of a variable, or the reason why it can't be expanded. The error is reported only if
+/// `DATABASE_URL` depends on the variable.
 type Value = Result<String, String>;
 
 pub fn database_url(path: &Path) -> Result<String, Failure> {
@@ -24,7 +26,8 @@ pub fn database_url(path: &Path) -> Result<String, Failure> {
                 }
                 parser.variables.insert(name, value);
             }
-            // It is a comment, or in a syntax that only Docker or systemd accepts.
+            // The line is a comment, or uses a syntax that only Docker or systemd accepts. Rewind to its start, so that
+            // exactly this line is skipped below.
             None => parser.rest = line,
         }
         parser.take_while(|c| c != '\n');
@@ -34,12 +37,12 @@ pub fn database_url(path: &Path) -> Result<String, Failure> {
     match &urls[..] {
         [] => Err(file.invalid("it has no valid line DATABASE_URL=…")),
         [url] => Ok(url.clone()),
-        // Diesel would use the first, and a shell the last.
+        // The file has conflicting URLs. Diesel would use the first and a shell the last, so refuse to choose.
         _ => Err(file.invalid("it sets DATABASE_URL twice; remove one")),
     }
 }
 
-/// Its methods return `None` at a syntax error.
+/// A parser for `.env` files. Its parsing methods return `None` on a syntax error.
 struct Parser<'a> {
     rest: &'a str,
     variables: HashMap<&'a str, Value>,
@@ -57,7 +60,8 @@ impl<'a> Parser<'a> {
     }
 
     fn value(&mut self, is_end: fn(char) -> bool) -> Option<Value> {
-        // A quote further on, as in `Bob's`, must not swallow the next lines.
+        // A value may span lines only if it begins with a quote. An apostrophe inside a value, as in `Bob's`, must not
+        // swallow the following lines.
         let mut may_span_lines = self.rest.starts_with(['"', '\'']);
         let (mut parts, mut quote) = (Vec::new(), None);
         while let Some(c) = self.next_if(|c| quote.is_some() || !is_end(c)) {
@@ -74,7 +78,7 @@ impl<'a> Parser<'a> {
         quote.is_none().then(|| parts.into_iter().collect())
     }
 
-    /// Expands what follows a `$`.
+    /// Parses and expands a variable reference, such as `$NAME` or `${NAME:-default}`. The `$` is already consumed.
     fn variable(&mut self) -> Option<Value> {
         if !self.eat("{") {
             let name = self.take_while(is_in_name);
@@ -92,13 +96,13 @@ impl<'a> Parser<'a> {
     }
 
     fn unbraced(&self, name: &str) -> Value {
-        // For dotenvy, `$APP_test` means `${APP}_test`.
+        // dotenvy reads `$APP_test` as `${APP}_test`. Fall back to that reading if no variable has the full name.
         let (head, tail) = name.split_at(name.find('_').unwrap_or(name.len()));
         match self.look_up(name).or_else(|| Some(self.look_up(head)?.map(|value| value + tail))) {
             Some(value) => value,
             None if name.is_empty() => Ok("$".into()),
             None if name.chars().all(|c| c.is_ascii_uppercase() || c == '_') => unset(name),
-            // The name may be the end of a password, so it is not shown.
+            // Don't show the name in this message, because the `$` and the name may really be the end of a password.
             None => Err("has a `$` before a name that is not set; in a password, write it as %24".into()),
         }
     }

@@ -1,4 +1,15 @@
-//! Which server is meant, and with which password.
+//! Works out which server to use and how to log in, and opens connections. The user guide is `docs/cli-server.md`.
+//!
+//! [`ServerOptions::address`] combines these sources into an [`Address`]:
+//!
+//! - The URL comes from `--url`, from an application's `.env` file (`env_file`), or from the variable `DATABASE_URL`.
+//!   The module `url` translates it for the driver, mysql_async, and `tls` handles its TLS parameters.
+//! - A MySQL option file (`option_file`) supplies the settings that the URL leaves out.
+//! - The operating system supplies the default user name and socket (`system`).
+//!
+//! The module `connect` opens connections to an `Address`. The module `password` chooses the password for each login,
+//! because a password file may change while the program runs. The module `challenge` works around a driver bug that
+//! makes some logins fail.
 
 mod challenge;
 mod connect;
@@ -22,18 +33,18 @@ pub use self::{
 use crate::{failure::Failure, output::print_stderr};
 
 const NO_SERVER: &str = "no server is named: give --url, or set DATABASE_URL, such as mysql://user@host/database";
-// Without what was given: it may be a URL with a password.
+// This message does not quote the invalid argument, which may be a URL with a password.
 const NO_NODE: &str =
     "give each node as NAME=URL, with no `:` or `/` in the name, such as --node db-1=mysql://user@host/database";
 
 #[derive(Args)]
 pub struct ServerOptions {
-    /// The server, such as mysql://user:password@host:3306/database. ps(1) shows a password that is given here, but
-    /// not one in DATABASE_URL, in a file or typed in [env: DATABASE_URL]
+    /// The server's URL, such as mysql://user:password@host:3306/database. A password in this option is visible in
+    /// ps(1). To hide it, use DATABASE_URL, a file or --ask-password [env: DATABASE_URL]
     #[arg(long, help_heading = "Server")]
     url: Option<String>,
 
-    /// Read DATABASE_URL from this file, such as an application's .env, instead of the environment
+    /// Read DATABASE_URL from this file, such as an application's .env, instead of from the environment
     #[arg(long, value_name = "FILE", conflicts_with = "url", help_heading = "Server")]
     env_file: Option<PathBuf>,
 
@@ -43,11 +54,12 @@ pub struct ServerOptions {
 
 #[derive(Args)]
 pub struct Credentials {
-    /// A MySQL option file, such as ~/.my.cnf. Its client groups supply what the URL leaves out, or the whole address
+    /// A MySQL option file, such as ~/.my.cnf. Its client groups, such as `[client]`, supply the settings that the URL
+    /// leaves out, or the whole address if there is no URL
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     defaults_file: Option<PathBuf>,
 
-    /// A file whose first line is the password. It is read again for each new connection
+    /// Read the password from the first line of this file. The file is read again for each new connection
     #[arg(long, value_name = "FILE", conflicts_with = "ask_password", help_heading = "Server")]
     password_file: Option<PathBuf>,
 
@@ -63,21 +75,23 @@ pub struct Node {
 }
 
 impl ServerOptions {
-    /// Reads the files that the options name, and asks for the password if that is wanted.
+    /// Builds the server's address. Reads the files that the options name, and prompts for the password if
+    /// `--ask-password` is given.
     pub fn address(&self) -> Result<Address, Failure> {
         let url = match &self.env_file {
             Some(path) => Some(env_file::database_url(path)?),
             None => self.url.clone().or_else(|| env::var("DATABASE_URL").ok()),
         };
         let defaults = self.credentials.defaults()?;
-        // Falling back to localhost could give each host a lock of its own. An option file asks for that, as it does of
-        // any client, but an empty URL is more likely a variable that was not filled in.
+        // Don't default to localhost, because each host could then lock on its own server and exclude no other host.
+        // The exception is an option file without a host, which means localhost for any MySQL client. That exception
+        // does not apply if the URL is empty, because an empty URL is more likely a variable that was not filled in.
         let has_fallback = defaults.names_server() || (url.is_none() && self.credentials.defaults_file.is_some());
         let url = url.filter(|url| !url.is_empty() || self.env_file.is_some());
         if url.is_none() && !has_fallback {
             return Err(Failure::usage(NO_SERVER));
         }
-        // Whether there is a password may decide between TCP and a socket.
+        // Get the password before building the address, because having a password can decide between TCP and a socket.
         let password = self.credentials.password()?;
         let defaults = defaults.with_password(password.clone());
         let address = address(url.as_deref(), &defaults)?;
@@ -97,7 +111,8 @@ impl ServerOptions {
     }
 }
 
-/// Compares two shown addresses. A file that has only a port says nothing about the host.
+/// Returns whether the server in use differs from the server that the option file names. Both addresses are display
+/// names. If the file has a port but no host, only the ports are compared.
 fn is_overridden(file_address: &str, used_address: &str, file: &ClientOptions) -> bool {
     match file_address.strip_prefix("localhost") {
         Some(port) if file.get("host").is_none() => !used_address.ends_with(port),
@@ -105,9 +120,10 @@ fn is_overridden(file_address: &str, used_address: &str, file: &ClientOptions) -
     }
 }
 
-/// Those of `NAME=URL`, all with one password if one is given.
+/// Parses the `NAME=URL` arguments of `--node`. If `credentials` supplies a password, all nodes use that password.
 pub fn nodes(given: &[String], credentials: &Credentials) -> Result<Vec<Node>, Failure> {
-    // The first `=` may be one of the URL. Between two blanks, there is nothing.
+    // Skip the empty entries that consecutive spaces produce. Reject a name that contains `:` or `/`, because the
+    // argument is then probably a bare URL, and the `=` belongs to one of its parameters.
     let split = given
         .iter()
         .filter(|given| !given.is_empty())

@@ -1,4 +1,4 @@
-//! Reads the options for all clients from a MySQL or MariaDB option file.
+//! Reads the groups that apply to all clients, such as `[client]`, from a MySQL or MariaDB option file.
 
 use std::{
     collections::HashMap,
@@ -15,17 +15,20 @@ use crate::failure::Failure;
 
 const GROUPS: [&str; 3] = ["client", "client-server", "client-mariadb"];
 
-/// Ends a cycle of `!include`.
+/// The maximum nesting of `!include`. The limit stops the recursion if files include each other.
 const MAX_DEPTH: usize = 10;
 
-/// The options that begin with `ssl`. Another one is misspelt, or asks for a check that this program can't make.
+/// The supported options whose names begin with `ssl`. Any other `ssl` option is an error, because it is either
+/// misspelt or asks for a check that this program can't perform.
 const TLS_OPTIONS: [&str; 7] =
     ["ssl", "ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "ssl_cipher", "ssl_verify_server_cert"];
 
 #[derive(Default)]
 pub struct ClientOptions {
-    /// The last value of each option, with `_` for `-` in its name. That of a switch may be empty.
+    /// The last value of each option, keyed by its name with `-` replaced by `_`. A boolean option such as `ssl` may
+    /// have an empty value.
     values: HashMap<String, String>,
+    /// Whether at least one of the [`GROUPS`] was found.
     has_group: bool,
 }
 
@@ -49,18 +52,20 @@ impl ClientOptions {
         ["host", "port", "socket"].into_iter().any(|name| self.get(name).is_some())
     }
 
-    /// Returns the socket for `localhost`, or `None` for TCP.
+    /// Returns the Unix socket to use when the host is `localhost`, or `None` to use TCP.
     pub fn socket(&self, has_url: bool) -> Option<String> {
         if self.get("protocol").is_some_and(|protocol| protocol.eq_ignore_ascii_case("tcp")) {
             return None;
         }
-        // Released versions use TCP in these cases, and the system's socket may belong to another server.
+        // Earlier releases use TCP when `means_tcp` is true. Don't switch those cases to the system's default socket,
+        // which may belong to a different server.
         let has_credentials = self.get("password").or(self.get("ssl_cert")).is_some();
         let means_tcp = has_url || self.get("port").is_some() || (self.get("host").is_some() && has_credentials);
         self.get("socket").map(Into::into).or_else(|| system::socket().filter(|_| !means_tcp))
     }
 
-    /// The mode is MySQL's `ssl-mode`, or what MariaDB's switches amount to.
+    /// Returns the file's TLS settings. The mode comes from MySQL's `ssl-mode` if that is set, and otherwise from
+    /// MariaDB's boolean options `ssl-verify-server-cert` and `ssl`.
     pub fn tls(&self) -> Result<Tls, String> {
         let mode = match self.get("ssl_mode") {
             Some(mode) => Some(Mode::parse(mode)?),
@@ -75,6 +80,8 @@ impl ClientOptions {
         self.values.get(name).is_some_and(|value| !["0", "off", "false"].contains(&&*value.to_lowercase()))
     }
 
+    /// Reads one file, and the files that it includes. `is_for_clients` is whether the current group is one of the
+    /// [`GROUPS`].
     fn include(&mut self, path: &Path, mut is_for_clients: bool, depth: usize) -> Result<(), Failure> {
         let file = option_file(path);
         if depth > MAX_DEPTH {
@@ -120,7 +127,8 @@ fn option_file(path: &Path) -> TextFile<'_> {
     TextFile { kind: "option file", path }
 }
 
-/// Like the clients, it skips a missing file, but not a missing folder.
+/// Returns the files that an `!include` or `!includedir` directive names. As in the standard command-line clients, a
+/// missing file is skipped, but a missing directory is an error.
 fn included_files(directive: &str) -> Result<Vec<PathBuf>, String> {
     let mut paths = match directive.split_once(char::is_whitespace).map(|(word, rest)| (word, rest.trim())) {
         Some(("!include", path)) => vec![PathBuf::from(path)],

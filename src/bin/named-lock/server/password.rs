@@ -1,4 +1,5 @@
-//! Which password a new connection sends, although it may change while the program runs.
+//! Chooses the password for each new connection. The password may change while the program runs, both in the password
+//! file and on the server.
 
 use std::{
     collections::HashMap,
@@ -11,29 +12,36 @@ use crate::failure::Failure;
 
 type Password = Option<String>;
 
-/// A server may block an account after a few failed logins in a row, so a password is repeated among them only if its
-/// refusal may be the fault of the driver.
+/// Tracks which passwords the server has accepted and refused.
+///
+/// A server may block an account after a few consecutive failed logins. So during a series of failures, a refused
+/// password is sent again only if the refusal may be due to the driver bug that the module `challenge` describes.
 #[derive(Default)]
 pub struct Passwords {
+    /// The path given to `--password-file`.
     pub file: Option<PathBuf>,
     pub plugin: Plugin,
-    /// The password of the last successful login. It still works if the file was changed before the server.
+    /// The password of the last successful login. It is the fallback for when the password file has been updated, but
+    /// the server does not have the new password yet.
     accepted: Password,
-    /// The latest refusals in a row.
+    /// The errors from the latest series of consecutive refused logins, grouped by password.
     refused: HashMap<Password, Vec<ConnectError>>,
     has_succeeded_since_refusal: bool,
 }
 
 impl Passwords {
-    /// Returns the password to try, or the earlier error if each counts as wrong. `initial` is the one from the start.
+    /// Returns the password to try next. If all available passwords are known to be wrong, returns the error of an
+    /// earlier refusal instead. `initial` is the password that the program got at startup.
     pub fn next(&self, initial: Option<&str>) -> Result<Password, ConnectError> {
-        // A pipe can't be read twice, and an empty file is being rewritten.
+        // Reread the password file only if it is a regular file, because a pipe can't be read twice. Ignore an empty
+        // password, which suggests that the file is being rewritten.
         let in_file = self.file.as_deref().filter(|file| file.is_file()).and_then(|file| read(file).ok());
         let in_file = in_file.filter(|password| !password.is_empty());
         let newest = in_file.or_else(|| self.accepted.clone()).or_else(|| initial.map(str::to_owned));
         let limit = self.plugin.max_refusals(newest.as_deref());
         let Some(refusals) = self.refused.get(&newest) else { return Ok(newest) };
-        // The old password goes before each retry of the new one, because a success ends the failures in a row.
+        // Try the old password before each retry of the new password, because a successful login resets the server's
+        // count of consecutive failures.
         let old_refusals = self.refused.get(&self.accepted).map_or(0, Vec::len);
         if self.accepted.is_some() && old_refusals < limit && old_refusals <= refusals.len() {
             return Ok(self.accepted.clone());
@@ -41,7 +49,7 @@ impl Passwords {
         if refusals.len() < limit { Ok(newest) } else { Err(refusals[0].clone()) }
     }
 
-    /// Returns whether the next password replaces one that has worked.
+    /// Returns whether the next login will use a new password in place of a password that has worked before.
     pub fn is_next_new(&self) -> bool {
         self.accepted.is_some() && self.next(None).is_ok_and(|next| next != self.accepted)
     }
@@ -53,7 +61,8 @@ impl Passwords {
 
     pub fn refuse(&mut self, password: Password, error: ConnectError) {
         if self.has_succeeded_since_refusal {
-            // The server has changed, perhaps to a password that it refused before.
+            // The previous login succeeded, so the password on the server has changed since then. It may now be a
+            // password that was refused earlier, so let those be tried again.
             self.forget_refusals();
         }
         self.refused.entry(password).or_default().push(error);
@@ -65,9 +74,9 @@ impl Passwords {
     }
 }
 
-/// Reads the file of `--password-file`.
+/// Returns the first line of the file given to `--password-file`.
 pub fn read(path: &Path) -> Result<String, Failure> {
-    // The message must not repeat the argument, which may be the password itself.
+    // Don't quote the path in this message, because the user may have passed the password itself by mistake.
     if let Err(error) = fs::metadata(path) {
         let text = format!("can't read the file given to --password-file, which must be a path: {error}");
         return Err(Failure::usage(text));

@@ -1,18 +1,19 @@
-//! What the `mariadb` and `mysql` clients take from the system if nothing else names it.
+//! Finds the default socket and user name, which the `mariadb` and `mysql` clients also take from the operating system.
 
 use std::{env, fs, path::Path};
 
 use rustix::process::geteuid;
 
-/// Those of Debian, Red Hat and SUSE. `/tmp/mysql.sock` is left out, because any user could create it and collect
-/// passwords.
+/// The default socket paths of Debian, Red Hat and SUSE. `/tmp/mysql.sock` is left out, because any user could create
+/// that socket and collect passwords.
 const SOCKETS: [&str; 3] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/run/mysql/mysql.sock"];
 
 pub fn socket() -> Option<String> {
     variable("MYSQL_UNIX_PORT").or_else(|| SOCKETS.into_iter().find(|path| Path::new(path).exists()).map(Into::into))
 }
 
-/// Returns the login name. Services and containers often have no variable for it.
+/// Returns the login name of the effective user. Tries `/etc/passwd` first, because services and containers often have
+/// neither `USER` nor `LOGNAME` set.
 pub fn user() -> Option<String> {
     let (id, accounts) = (geteuid().as_raw().to_string(), fs::read_to_string("/etc/passwd").unwrap_or_default());
     let account = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));

@@ -1,10 +1,10 @@
-//! Translates Diesel's TLS parameters for the driver.
+//! Translates Diesel's TLS parameters, such as `ssl_mode` and `ssl_ca`, into the TLS options of mysql_async.
 
 use std::path::PathBuf;
 
 use mysql_async::{ClientIdentity, SslOpts};
 
-/// From the weakest.
+/// The values of `ssl_mode`, ordered from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
     Disabled,
@@ -27,7 +27,7 @@ impl Mode {
     }
 }
 
-/// What a URL or an option file says about encryption.
+/// The TLS settings from a URL or from an option file.
 #[derive(Clone)]
 pub struct Tls {
     pub mode: Option<Mode>,
@@ -37,8 +37,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Completes the settings of a URL from an option file, which can't weaken them. `url_ssl_opts` is what the
-    /// driver's own parameters ask for.
+    /// Fills the gaps in the URL's settings (`self`) from an option file. The file can't weaken the mode that the URL
+    /// asks for. `url_ssl_opts` is the result of any mysql_async TLS parameters in the URL, such as `require_ssl`.
     pub fn or(self, file: Self, url_ssl_opts: Option<&SslOpts>) -> Self {
         let mode = self.mode.or(self.implied_mode(url_ssl_opts).max(file.mode));
         Self { mode, ca: self.ca.or(file.ca), cert: self.cert.or(file.cert), key: self.key.or(file.key) }
@@ -48,6 +48,7 @@ impl Tls {
         self.mode.or(self.implied_mode(url_ssl_opts)) >= Some(Mode::Required)
     }
 
+    /// Returns the mode that the other settings imply when `ssl_mode` is not given.
     fn implied_mode(&self, url_ssl_opts: Option<&SslOpts>) -> Option<Mode> {
         match url_ssl_opts {
             Some(tls) if tls.accept_invalid_certs() => Some(Mode::Required),
@@ -57,7 +58,7 @@ impl Tls {
         }
     }
 
-    /// Returns `None` for an unencrypted connection.
+    /// Returns the TLS options for the driver, or `None` for an unencrypted connection.
     pub fn options(&self, url_ssl_opts: Option<&SslOpts>) -> Result<Option<SslOpts>, String> {
         let mut tls = url_ssl_opts.cloned().unwrap_or_default();
         if let Some(file) = &self.ca {
@@ -76,12 +77,13 @@ impl Tls {
             Mode::Required | Mode::VerifyCa if self.ca.is_some() => Some(without_name_check(tls)),
             Mode::Preferred | Mode::Required => Some(tls.with_danger_accept_invalid_certs(true)),
             _ if tls.skip_domain_validation() => Some(without_name_check(tls)),
-            // Anybody can get a certificate from a public authority, so without `ssl_ca` only the name proves anything.
+            // Without `ssl_ca`, even `verify_ca` checks the host name. Anybody can get a certificate from a public
+            // authority, so a valid chain alone would prove nothing.
             Mode::VerifyCa | Mode::VerifyIdentity => Some(tls),
         }))
     }
 
-    /// Returns whether an unencrypted connection will do if the server has no TLS.
+    /// Returns whether an unencrypted connection is acceptable if the server does not support TLS.
     pub fn is_optional(&self) -> bool {
         self.mode == Some(Mode::Preferred)
     }
@@ -91,16 +93,23 @@ impl Tls {
     }
 }
 
-/// The driver ignores an error whose text contains `NotValidForName`. Today's rustls words that error differently, but
-/// quotes the expected name in it, so we expect that word. rustls checks the name only after it has verified the chain,
-/// and if either library changes, the handshake fails. Trying the true name first would break a handshake in each call,
-/// for which servers block a host.
+/// Makes the driver verify the certificate chain, but not the host name.
+///
+/// The driver implements `skip_domain_validation` by ignoring errors whose text contains `NotValidForName`. Current
+/// rustls no longer uses that word for a name mismatch, but its message quotes the expected host name. So we set the
+/// expected host name to `NotValidForName`, which makes the driver recognise the error.
+///
+/// This is safe, because rustls checks the name only after it has verified the chain. If either library changes this
+/// behaviour, the handshake fails.
+///
+/// We don't try the real host name first, because that would add a failed handshake to each invocation, and servers
+/// block a host after too many failed handshakes.
 fn without_name_check(tls: SslOpts) -> SslOpts {
     tls.with_danger_skip_domain_validation(true).with_danger_tls_hostname_override(Some("NotValidForName"))
 }
 
-/// Returns the remedy for a certificate that OpenSSL accepts and rustls does not. The driver passes on only the error's
-/// text.
+/// Returns advice if `error` is about a kind of certificate that OpenSSL accepts but rustls rejects. This has to match
+/// on the message, because the driver passes on only the text of the error.
 pub fn remedy(error: &str) -> Option<&'static str> {
     if error.contains("UnsupportedCertVersion") {
         return Some(

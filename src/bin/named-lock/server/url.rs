@@ -1,4 +1,4 @@
-//! Translates an application's URL, as Diesel and `diesel-async` accept it, for the driver of this program.
+//! Translates an application's database URL, as Diesel and `diesel-async` accept it, into options for mysql_async.
 
 use std::{
     collections::BTreeMap,
@@ -18,11 +18,12 @@ use super::{
 };
 use crate::values::duration;
 
-/// A host that vanishes while a lock is waited for would not be noticed otherwise.
+/// The TCP keepalive time. Without keepalive, a run that waits for a lock would not notice that the server's host has
+/// vanished.
 const KEEPALIVE_MS: &str = "60000";
 
-/// Parameters that matter only to the application. All other unknown ones are refused, because they may be misspelt TLS
-/// options.
+/// URL parameters that matter only to the application, and that this program ignores. Any other unknown parameter is an
+/// error, because it may be a misspelt TLS option.
 const IGNORED: [&str; 9] = [
     "charset",
     "collation",
@@ -35,20 +36,22 @@ const IGNORED: [&str; 9] = [
     "timezone",
 ];
 
-/// Where a server is, and how to log in there.
+/// The location of a server, and the settings for logging in to it.
 #[derive(Clone)]
 pub struct Address {
     pub(super) opts: OptsBuilder,
     pub(super) tls: Tls,
     pub(super) connect_timeout: Duration,
-    /// All clones share them.
+    /// The record of accepted and refused passwords, which all clones of this address share.
     passwords: Arc<Mutex<Passwords>>,
-    /// Without user and password, for messages.
+    /// The server's name in messages: `host:port` or the path of the socket. It contains neither the user nor the
+    /// password.
     pub display_name: String,
 }
 
 impl Address {
-    /// Takes what the URL leaves out from `defaults`. No error contains the password.
+    /// Builds an address from `url`, and takes the settings that the URL leaves out from `defaults`. Error messages
+    /// never contain the password.
     pub(super) fn new(url: Option<&str>, defaults: &ClientOptions) -> Result<Self, String> {
         let has_url = url.is_some();
         let mut url = parse(url.unwrap_or("mysql://localhost"))?;
@@ -69,7 +72,8 @@ impl Address {
             (port, _) => port.unwrap_or(3306),
         };
 
-        // The URL's own values come later, and win. With `prefer_socket`, the driver would bypass a local proxy.
+        // Put our defaults first, so that the URL's own parameters override them. `prefer_socket` is off, because the
+        // driver would otherwise switch to the server's socket and bypass a local proxy.
         let default_parameters = [("tcp_keepalive", KEEPALIVE_MS), ("prefer_socket", "false")];
         url.query_pairs_mut().clear().extend_pairs(default_parameters).extend_pairs(parameters);
         let url_opts = Opts::from_url(url.as_str()).map_err(|error| error.to_string())?;
@@ -78,16 +82,16 @@ impl Address {
         let display_name = socket.clone().unwrap_or_else(|| format!("{host}:{port}"));
         let tls = tls.or(defaults.tls()?, url_opts.ssl_opts());
         let opts = OptsBuilder::from_opts(url_opts.clone())
-            // The driver would look up `[::1]` as a name.
+            // Strip the brackets from an IPv6 address, or the driver would look up `[::1]` as a host name.
             .ip_or_hostname(host.trim_matches(['[', ']']))
             .tcp_port(port)
             .user(url_opts.user().or(defaults.get("user")).map(str::to_owned).or_else(system::user))
             .pass(url_opts.pass().or(defaults.get("password")))
             .db_name(url_opts.db_name().or(defaults.get("database")))
-            // On a socket, the driver would ask for TLS and then not speak it.
+            // Disable TLS on a Unix socket, where the driver would request TLS from the server and then not use it.
             .ssl_opts(tls.options(url_opts.ssl_opts())?.filter(|_| socket.is_none()))
             .socket(socket)
-            // `diesel-async` sets these two as well.
+            // `diesel-async` sets the next two options in the same way on the connections that it opens.
             .stmt_cache_size(0)
             .client_found_rows(true);
         Ok(Self { opts, tls, connect_timeout, passwords: Arc::default(), display_name })
@@ -101,7 +105,7 @@ impl Address {
         self.passwords.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None`: that of the URL, if there is one.
+    /// Replaces the password with `password`. If `password` is `None`, the address keeps the password that it has.
     pub(super) fn with_password_override(self, password: Option<String>) -> Self {
         match password {
             Some(password) => Self { opts: self.opts.pass(Some(password)), ..self },
@@ -114,7 +118,8 @@ fn parse(text: &str) -> Result<Url, String> {
     let mut url = Url::parse(text).map_err(|error| {
         format!("{error} (the format is mysql://user:password@host:3306/database, with %XX for special characters)")
     })?;
-    // Whatever comes after an unescaped `?`, `#` or `/` of a password would be shown.
+    // An `@` after the host suggests that the password contains an unescaped `?`, `#` or `/`. Reject the URL, because
+    // messages would otherwise show the rest of the password.
     if [url.path(), url.query().unwrap_or(""), url.fragment().unwrap_or("")].iter().any(|part| part.contains('@')) {
         return Err("there is an `@` after the host; write special characters of a password as %XX".to_owned());
     }
@@ -122,7 +127,7 @@ fn parse(text: &str) -> Result<Url, String> {
         return Err("only the name of the database may follow the host".to_owned());
     }
     if url.scheme() == "mariadb" {
-        // If this fails, the driver refuses the scheme.
+        // If `set_scheme` fails, the driver later rejects the URL for its scheme, so the error can be ignored here.
         let _ = url.set_scheme("mysql");
     }
     Ok(url)

@@ -1,4 +1,8 @@
-//! `top`.
+//! The subcommand `top`, which shows a live list of the server's locks.
+//!
+//! `poller` queries the server in a background task. `screen` turns the latest result into lines of text, without any
+//! I/O. `terminal` draws those lines and reads the keyboard. The loop in [`top`] redraws the screen after each poll
+//! result and each input event.
 
 mod poller;
 mod screen;
@@ -18,7 +22,8 @@ use self::{
 };
 use crate::{exit_status, failure::Failure, server::ServerOptions};
 
-/// Older rows are marked. The query is not cancelled, because a slow server's list would then never arrive.
+/// If no poll result arrives for this long, the screen is marked as out of date. The pending query is not cancelled,
+/// because a slow server would then never get to deliver its list.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 pub async fn top(server: &ServerOptions) -> Result<u8, Failure> {
@@ -26,7 +31,8 @@ pub async fn top(server: &ServerOptions) -> Result<u8, Failure> {
         return Err(Failure::usage("`top` needs a terminal: `named-lock list` prints the locks once"));
     }
     let address = server.address()?;
-    // What goes wrong at the start is told without a screen.
+    // Connect and poll once before taking over the terminal, so that an error at startup is printed as a normal
+    // message.
     let conn = address.connect().await?;
     let mut screen = Screen::new(poller::poll(conn).await?.0);
     let mut refreshed = Instant::now();
@@ -48,7 +54,7 @@ pub async fn top(server: &ServerOptions) -> Result<u8, Failure> {
             input = inputs.recv() => match input {
                 Some(Input::Event(Event::Key(key))) if is_quit_key(&key) => return Ok(exit_status::OK),
                 Some(Input::Event(Event::Key(key))) => screen.scroll(key.code),
-                // Its size, for one, has changed.
+                // Other events, such as a resize of the terminal, only need the redraw at the top of the loop.
                 Some(Input::Event(_)) => {}
                 Some(Input::Quit) | None => return Ok(exit_status::OK),
             },

@@ -16,7 +16,7 @@ use crate::{
 
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The locks, or why they can't be seen at the moment.
+/// The server's locks, or the error message if the poll failed.
 pub type PollResult = Result<GroupedLocks, String>;
 
 pub async fn poll(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, AsyncMysqlConnection), Failure> {
@@ -24,7 +24,8 @@ pub async fn poll(mut conn: AsyncMysqlConnection) -> Result<(GroupedLocks, Async
     Ok((listing.grouped(), conn))
 }
 
-/// Polls in a task, so that the keyboard works during a query. After a failure, it reconnects.
+/// Spawns a task that polls the server periodically, and returns the receiver for its results. The separate task keeps
+/// the keyboard responsive during a query. After a failed poll, the task reconnects.
 pub fn spawn(address: Address) -> Receiver<PollResult> {
     let (sender, results) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -53,7 +54,8 @@ pub fn spawn(address: Address) -> Receiver<PollResult> {
     results
 }
 
-/// The advice comes first, because the screen cuts the line.
+/// Converts a connection error, and adds advice if the password was refused. The advice goes before the error, because
+/// the screen truncates long lines.
 fn explain(error: ConnectError) -> Failure {
     let advice = if error.is_denied { "restart with a valid password; " } else { "" };
     Failure::unavailable(format!("{advice}{}", error.text))

@@ -1,4 +1,4 @@
-//! What is on the screen. No I/O.
+//! Lays out the screen of `top` and tracks the scroll position. This module does no I/O.
 
 use crossterm::event::KeyCode;
 use diesel_named_lock::operator::GroupedLocks;
@@ -10,21 +10,21 @@ use crate::{
     output::one_line,
 };
 
-/// The summary, the header, and the line at the bottom.
+/// The number of lines that don't scroll: the summary, the table header, and the status line at the bottom.
 const FIXED_LINES: usize = 3;
 
 pub struct Screen {
     rows: Vec<[String; 7]>,
     summary: String,
-    /// Why what is shown is old.
+    /// The reason why `rows` is out of date, or `None` if it is current.
     error: Option<String>,
-    /// How many rows are above the first that is shown.
+    /// The index of the first visible row.
     scroll_offset: usize,
-    /// How many rows there is room for.
+    /// The number of rows that fit on the screen.
     page_size: usize,
 }
 
-/// As wide as the screen.
+/// One line of the screen, truncated or padded to the screen's width.
 pub struct Line {
     pub text: String,
     pub is_bold: bool,
@@ -70,14 +70,14 @@ impl Screen {
         self.scroll_offset = scroll_offset.min(self.max_scroll_offset());
     }
 
-    /// So that the last row is at the bottom.
+    /// Returns the scroll offset at which the last row is at the bottom of the screen.
     fn max_scroll_offset(&self) -> usize {
         self.rows.len().saturating_sub(self.page_size)
     }
 
     pub fn lines(&mut self, columns: usize, lines: usize) -> Vec<Line> {
         self.page_size = lines.saturating_sub(FIXED_LINES).max(1);
-        // The window or the list may have shrunk.
+        // Clamp the offset, because the window may have been resized or the list may have shrunk since the last redraw.
         self.scroll_offset = self.scroll_offset.min(self.max_scroll_offset());
         let visible_rows = self.rows.iter().skip(self.scroll_offset).take(self.page_size);
         let below = self.rows.len() - self.scroll_offset - visible_rows.len();
@@ -99,9 +99,10 @@ impl Screen {
     }
 }
 
-/// `longest_name`: the name of a lock. `break` needs it whole.
+/// Formats one row for a screen that is `columns` wide. `longest_name` is the width of the longest lock name. The first
+/// column grows to that width if possible, because the user needs the complete name for `break`.
 fn row_text(cells: [&str; 7], columns: usize, longest_name: usize) -> String {
-    // On a narrow screen, the names of the locks matter more than who holds them.
+    // On a narrow screen, drop the columns USER and HOST to leave more room for the lock names.
     let (user, host) = (if columns < 80 { 0 } else { 12 }, if columns < 100 { 0 } else { 16 });
     let middle_widths = [9, 8, user, host, 6];
     let gaps = cells.len() - 1;
@@ -123,7 +124,8 @@ fn width(text: &str) -> usize {
     text.chars().filter_map(UnicodeWidthChar::width).sum()
 }
 
-/// Cut or filled up with blanks. Some characters take two columns, some none.
+/// Truncates `text` or pads it with spaces, so that it fills exactly `columns` terminal columns. A character can be
+/// zero, one or two columns wide.
 fn fit_to_width(text: &str, columns: usize) -> String {
     let mut left = columns;
     let fits = |c: &char| match left.checked_sub(c.width().unwrap_or(0)) {

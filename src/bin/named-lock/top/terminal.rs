@@ -1,4 +1,4 @@
-//! The terminal: as it has to be for `top`, and back as it was.
+//! Sets up the terminal for `top`, draws on it, reads its input, and restores it at the end.
 
 use std::{
     io::{self, Stdout, Write, stdout},
@@ -23,11 +23,12 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::screen::Line;
 
+/// A guard that keeps the terminal in raw mode and on the alternate screen until it is dropped.
 pub struct Terminal(Stdout);
 
 pub enum Input {
     Event(Event),
-    /// By a signal, or the terminal is gone.
+    /// A signal asked the program to quit, or reading from the terminal failed.
     Quit,
 }
 
@@ -39,7 +40,8 @@ impl Terminal {
         Ok(entered)
     }
 
-    /// Columns and lines. Some consoles say that they have none.
+    /// Returns the terminal's size as columns and lines. Some consoles report a size of zero, and are treated as 80 by
+    /// 24.
     pub fn size(&self) -> io::Result<(usize, usize)> {
         terminal::size().map(|size| match size {
             (0, _) | (_, 0) => (80, 24),
@@ -47,7 +49,7 @@ impl Terminal {
         })
     }
 
-    /// The lines fill the screen, so nothing has to be cleared.
+    /// Draws `lines`. They cover the whole screen, so the previous content does not have to be cleared first.
     pub fn show(&mut self, lines: &[Line]) -> io::Result<()> {
         queue!(self.0, BeginSynchronizedUpdate)?;
         for (number, line) in (0..).zip(lines) {
@@ -66,13 +68,14 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // If it is gone, there is nothing to put back.
+        // Ignore errors. If the terminal is gone, there is nothing to restore.
         let _ = execute!(self.0, Show, EnableLineWrap, LeaveAlternateScreen);
         let _ = terminal::disable_raw_mode();
     }
 }
 
-/// Read by threads, which end with the process.
+/// Returns a channel of terminal events and quit signals. Two background threads feed the channel, and are never
+/// joined.
 pub fn inputs() -> io::Result<UnboundedReceiver<Input>> {
     let (sender, inputs) = mpsc::unbounded_channel();
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
