@@ -1,30 +1,32 @@
-//! The exit statuses of this program. Those of `sysexits.h` if it has one, those of monitors for `doctor`, and those of
-//! shells for a command.
+//! The exit statuses of this program, and the sections of `--help` that list them.
+//!
+//! The program uses a status from `sysexits.h` where a suitable one exists. `doctor` follows the convention of
+//! monitoring plugins. The statuses that describe the user's command follow the convention of shells.
 
 use rustix::process::WaitStatus;
 
 pub const OK: u8 = 0;
-/// Nobody holds the lock, or its holder was not killed.
+/// The subcommand found that the lock is not held, or `break` did not kill the holder.
 pub const NEGATIVE_RESULT: u8 = 1;
-/// `EX_USAGE`.
+/// The command line is invalid (`EX_USAGE`).
 pub const USAGE: u8 = 64;
-/// `EX_UNAVAILABLE`.
+/// The server is unreachable or refused a request, or another resource is unavailable (`EX_UNAVAILABLE`).
 pub const UNAVAILABLE: u8 = 69;
-/// `EX_IOERR`.
+/// Writing to standard output failed (`EX_IOERR`).
 pub const OUTPUT_FAILED: u8 = 74;
-/// `EX_TEMPFAIL`.
+/// The lock was not acquired in time, or the job is not due (`EX_TEMPFAIL`).
 pub const NOT_ACQUIRED: u8 = 75;
-/// `EX_PROTOCOL`.
+/// The command has run, but the lock was lost or the job's success was not recorded (`EX_PROTOCOL`).
 pub const LOST: u8 = 76;
 
-/// As for timeout(1).
+/// The command was stopped after `--max-time`. timeout(1) uses the same status.
 pub const TIMED_OUT: u8 = 124;
 pub const NOT_EXECUTABLE: u8 = 126;
 pub const NOT_FOUND: u8 = 127;
-/// As if SIGTERM had killed the command.
+/// The status that a shell reports for a command that SIGTERM has killed.
 pub const TERMINATED: u8 = 143;
 
-/// For monitors: 0 is fine, 1 a warning, 2 critical.
+// Monitoring plugins exit with 0 for OK, 1 for a warning, 2 for a critical problem, and 3 if the check itself failed.
 pub const WARNING: u8 = 1;
 pub const CRITICAL: u8 = 2;
 pub const UNKNOWN: u8 = 3;
@@ -35,54 +37,58 @@ pub fn from_wait_status(status: WaitStatus) -> u8 {
 }
 
 pub const PROGRAM_HELP: &str = "\
-Exit status (`run` and `doctor` have others: see their --help):
-   0  done
+Exit status (for the statuses of `run` and `doctor`, see their --help):
+   0  success
    1  `holder` found no holder, `break` killed no session, or `quorum` found no majority
   64  the command line is wrong, or names no server
-  69  the server can't be reached, or refused
+  69  the server can't be reached, or refused the login or a query
   74  the output can't be written";
 
 pub const RUN_HELP: &str = "\
-Exit status: that of the command, 128 + N if signal N killed it, or
+Exit status: the command's own status, 128 + N if signal N killed the command, or one of these:
   64  not run: the command line is wrong, or names no server
-  69  not run: the server can't be reached, refused, interrupted the wait, or is read-only (--require-writable)
+  69  not run: the server can't be reached, refused the login or a query, interrupted the wait,
+      or is read-only (--require-writable)
   75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code, --done-exit-code)
   76  has run, but the lock was lost (another run may have overlapped), or a job's success was not recorded
  124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found
- 143  also if a stopped command exited with 0, but left work running that had to be stopped";
+ 143  SIGTERM killed the command, or the command exited with 0 after a signal to stop, but left
+      processes running that had to be terminated";
 
 pub const DOCTOR_HELP: &str = "\
 Exit status, in the convention of monitoring plugins:
    0  OK: named locks are safe on this server
-   1  WARNING: locks are exclusive, but some sections may fail needlessly; or a check was inconclusive
+   1  WARNING: locks are exclusive, but work under a lock may fail needlessly; or a check was
+      inconclusive
    2  CRITICAL: locks may not be exclusive here
    3  UNKNOWN: the server can't be reached, or the command line is wrong";
 
 pub const JOBS_HELP: &str = "\
 Exit status with --success-within, in the convention of monitoring plugins:
    0  OK: the job has succeeded within that time
-   2  CRITICAL: it has not, it has never run, or its last period or a key is given up
-   3  UNKNOWN: the ledger can't be read, or the command line is wrong";
+   2  CRITICAL: the job has not succeeded within that time, has never run, or has given up on its
+      last period or on a key
+   3  UNKNOWN: the table of job runs can't be read, or the command line is wrong";
 
 pub const HOLDER_HELP: &str = "\
 Exit status:
-   0  it is held
-   1  it is free
+   0  the lock is held
+   1  the lock is free
   64  the command line is wrong, or names no server
-  69  the server can't be reached, or refused";
+  69  the server can't be reached, or refused the login or a query";
 
 pub const QUORUM_HELP: &str = "\
 Exit status:
-   0  it is held on a majority of the nodes
-   1  it is not: it is free on too many nodes
-  64  the command line is wrong, or two nodes are one server
-  69  too few nodes can be reached to tell";
+   0  the lock is held on a majority of the nodes
+   1  the lock is free on so many nodes that it can't be held on a majority
+  64  the command line is wrong, or two nodes are the same server
+  69  too few nodes can be reached to tell whether the lock is held on a majority";
 
 pub const BREAK_HELP: &str = "\
 Exit status:
    0  the session that held the lock was killed
    1  nothing was done: nobody held the lock, or you did not confirm
   64  the command line is wrong, or names no server
-  69  the server can't be reached, or refused";
+  69  the server can't be reached, or refused the login or a query";
