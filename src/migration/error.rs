@@ -16,7 +16,7 @@ use crate::error::NamedLockError;
 /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 /// # fn start(conn: &mut MysqlConnection) {
-/// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(60)) {
+/// match conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600)) {
 ///     Ok(ran) => println!("{} migrations run", ran.len()),
 ///     Err(MigrationError::Failed { version, .. }) => eprintln!("the schema may be half-way in {version}"),
 ///     Err(error) => eprintln!("{error}"),

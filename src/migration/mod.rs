@@ -15,7 +15,7 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new("mysql://app@127.0.0.1/shop"))?;
-//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(60))? {
+//!     for version in pool.get()?.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))? {
 //!         println!("this process ran {version}");
 //!     }
 //!     Ok(())
@@ -73,8 +73,8 @@
 //! # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 //! # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 //! # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(60))?;
-//! conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(60))?;
+//! conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(600))?;
+//! conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
 //! # Ok(())
 //! # }
 //! ```
@@ -176,7 +176,7 @@ use crate::{
 /// # use diesel::MysqlConnection;
 /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
 /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-/// conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(60))?;
+/// conn.run_pending_migrations_locked(diesel_named_lock::migration::MIGRATIONS, Duration::from_secs(600))?;
 /// # Ok(())
 /// # }
 /// ```
@@ -205,7 +205,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let ran = conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(60))?;
+    /// let ran = conn.run_pending_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
     /// println!("{} migrations run by this process", ran.len());
     /// # Ok(())
     /// # }
@@ -237,7 +237,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let version = conn.revert_last_migration_locked(MIGRATIONS, Duration::from_secs(60))?;
+    /// let version = conn.revert_last_migration_locked(MIGRATIONS, Duration::from_secs(600))?;
     /// println!("{version} reverted");
     /// # Ok(())
     /// # }
@@ -266,7 +266,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let reverted = conn.revert_all_migrations_locked(MIGRATIONS, Duration::from_secs(60))?;
+    /// let reverted = conn.revert_all_migrations_locked(MIGRATIONS, Duration::from_secs(600))?;
     /// println!("{} migrations reverted", reverted.len());
     /// # Ok(())
     /// # }
@@ -296,7 +296,7 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
     /// # use diesel_named_lock::migration::{MigrationError, MigrationExt};
     /// # const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
     /// # fn run(conn: &mut MysqlConnection) -> Result<(), MigrationError> {
-    /// let version = conn.redo_last_migration_locked(MIGRATIONS, Duration::from_secs(60))?;
+    /// let version = conn.redo_last_migration_locked(MIGRATIONS, Duration::from_secs(600))?;
     /// println!("{version} reverted and run again");
     /// # Ok(())
     /// # }
@@ -319,14 +319,19 @@ pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + 
 
 impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + 'static> MigrationExt<DB> for C {}
 
-/// The idle limit of [`database_lock`], after which a silent client loses the lock: 5 seconds.
+/// The [idle limit](NamedLock::idle_limit) of [`database_lock`]: 30 seconds.
 ///
-/// It counts only between two statements. A statement may run for hours. It is for a host that vanishes, and for a
-/// `KILL QUERY` that interrupts a [batch](self#batches-and-kill-query).
+/// If the migrating client sends nothing for this long, the server ends its session, which frees the lock. The limit
+/// applies only between statements, so a single statement may run for hours. It protects other processes from a host
+/// that vanishes, and from a [batch that `KILL QUERY` has interrupted](self#batches-and-kill-query). Give those
+/// processes a timeout well above the limit, so that they are still waiting when the lock becomes free.
 ///
-/// A migration in Rust that computes for longer without touching its connection would lose the lock and the connection.
-/// Begin such a migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock with a longer
-/// limit. In either case, choose a timeout well above that limit, so that other instances outwait a vanished holder:
+/// A healthy client also loses its lock and its connection if a migration in Rust computes for longer than the limit
+/// without sending a statement, or if the network stalls for that long. The migration may then be applied but not
+/// recorded, so that the next start runs it again.
+///
+/// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock
+/// with that limit. In either case, raise the timeout as well:
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -341,7 +346,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// # Ok(())
 /// # }
 /// ```
-pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
+pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on
 /// different databases don't wait for each other. Queries the name of the current database, and empties the
@@ -350,6 +355,9 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
 ///
 /// Letter case does not count: `Shop` and `shop`, which are one database on some systems, share the lock. Its
 /// [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
+///
+/// Set a [`timeout`](NamedLock::timeout) before you acquire the lock. The default of 10 seconds is shorter than the
+/// idle limit, so a waiter would time out before the lock of a vanished host is free.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;

@@ -9,15 +9,11 @@ use testkit::{database::database, world::*};
 
 const REMEDY: &str = "SET SESSION wait_timeout = 600";
 
-/// Runs a migration that sends one statement, and then computes until the server has closed another session after 6
-/// idle seconds.
+/// Runs a migration that sends one statement, and then computes for longer than the default idle limit.
 fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
     let migration = RustMigration::new(move |conn: &mut MysqlConnection| {
         conn.batch_execute(statement)?;
-        let name = fresh("idle");
-        let mut idle = hold_elsewhere(&name);
-        idle.conn.batch_execute("SET wait_timeout = 6")?;
-        wait_until("six seconds to pass", || holder(&name).is_none());
+        outlast_idle_session(migration::IDLE_LIMIT.as_secs() + 1);
         Ok(())
     });
     let mut source = RustMigrationSource::new();
@@ -28,7 +24,7 @@ fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
 #[test]
 fn the_error_names_the_limit_and_the_remedy() {
     let error = migrate("DO 0").unwrap_err();
-    assert!(["idle for 5s", REMEDY].iter().all(|part| error.to_string().contains(part)), "{error}");
+    assert!(["idle for 30s", REMEDY].iter().all(|part| error.to_string().contains(part)), "{error}");
     assert!(matches!(error, MigrationError::Failed { source, .. } if source.is::<Error>()));
 }
 

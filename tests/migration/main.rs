@@ -13,6 +13,7 @@ mod restored;
 mod revert;
 mod sessions;
 mod sets;
+mod stalls;
 mod startup;
 mod tenants;
 mod upgrade;

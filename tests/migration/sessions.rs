@@ -29,6 +29,9 @@ use testkit::{
 
 use crate::fixture::*;
 
+/// Replaces the default idle limit in tests that have to wait until the limit has passed.
+const SHORT_IDLE_LIMIT: Duration = Duration::from_secs(5);
+
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait
 /// for a response that never comes, while the server waits for the next statement.
 #[test]
@@ -46,7 +49,7 @@ fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
             for round in 0..ROUNDS {
                 if hung.load(Ordering::SeqCst) == 0 {
                     let (outcome, took) = kill_into_batch(Duration::from_micros(60 * (round * SIDE_BY_SIDE + first)));
-                    hung.fetch_add(u32::from(took >= migration::IDLE_LIMIT), Ordering::SeqCst);
+                    hung.fetch_add(u32::from(took >= SHORT_IDLE_LIMIT), Ordering::SeqCst);
                     outcomes.send(outcome).expect("a test that listens");
                 }
             }
@@ -55,7 +58,7 @@ fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
     drop(outcomes);
     let mut interrupted = 0;
     loop {
-        match ended.recv_timeout(migration::IDLE_LIMIT + PATIENCE) {
+        match ended.recv_timeout(SHORT_IDLE_LIMIT + PATIENCE) {
             Ok(Ok(ran)) => assert_eq!(ran, ["1"]),
             Ok(Err(MigrationError::Failed { .. })) => interrupted += 1,
             Ok(Err(other)) => panic!("{other:?}"),
@@ -80,6 +83,7 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();
     let own = id(&mut conn);
+    conn.batch_execute(&format!("SET wait_timeout = {}", SHORT_IDLE_LIMIT.as_secs())).unwrap();
     let killer = thread::spawn(move || {
         wait_until_waiting(own);
         release_lock(&mut keeper.conn, &gate);
@@ -91,7 +95,7 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let start = Instant::now();
     let outcome = conn.run_pending_migrations_locked(source(&migrations), SOON);
     let took = start.elapsed();
-    if took >= migration::IDLE_LIMIT {
+    if took >= SHORT_IDLE_LIMIT {
         // The server has closed the connection, and its session may live on for a moment.
         wait_until("the lock to be free", || holder(&lock_name(&database)).is_none());
     }
@@ -103,8 +107,10 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
 #[test]
 fn a_statement_that_runs_for_longer_than_the_bound_is_not_touched() {
     let database = database();
-    let longer = format!("CREATE TABLE slow AS SELECT SLEEP({}) AS slept", migration::IDLE_LIMIT.as_secs() + 2);
-    let ran = database.connect().run_pending_migrations_locked(source(&migrations(&[("1_slow", &longer, "")])), SOON);
+    let longer = format!("CREATE TABLE slow AS SELECT SLEEP({}) AS slept", SHORT_IDLE_LIMIT.as_secs() + 2);
+    let (migrations, mut conn) = (migrations(&[("1_slow", &longer, "")]), database.connect());
+    let lock = migration::database_lock(&mut conn).unwrap().idle_limit(SHORT_IDLE_LIMIT);
+    let ran = lock.run(&mut conn, |conn| migration::any_backend::run_pending(conn, source(&migrations)));
     assert_eq!(texts(ran.unwrap()), ["1"]);
     assert_eq!(number(&mut database.connect(), "SELECT CAST(slept AS SIGNED) AS number FROM slow"), Some(0));
 }

@@ -230,6 +230,15 @@ pub fn wait_until_running(id: u64, pattern: &str) {
     wait_until(&format!("connection {id} to run {pattern}"), || number(&mut conn, &query) == Some(1));
 }
 
+/// Waits until the server has closed a new session that stayed idle for `seconds`. By then, the server's clock has
+/// also counted that time for every session that was idle before.
+pub fn outlast_idle_session(seconds: u64) {
+    let name = fresh("idle");
+    let mut idle = hold_elsewhere(&name);
+    idle.conn.batch_execute(&format!("SET wait_timeout = {seconds}")).expect("SET wait_timeout");
+    wait_at_most(Duration::from_secs(seconds) + PATIENCE, "an idle session to end", || holder(&name).is_none());
+}
+
 pub fn is_in_state(id: u64, state: &str) -> bool {
     number(&mut connect(), &count_of_sessions(id, state)) == Some(1)
 }
