@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use diesel::migration::{MigrationSource, MigrationVersion};
 use log::{info, warn};
+use scopeguard::ScopeGuard;
 
 use super::{
     IDLE_LIMIT,
@@ -66,8 +67,11 @@ where
         outcome
     };
     let section = acquire(&mut **conn, &lock, timeout).map(|active| active.run(migrate));
+    // Nothing has panicked in this call. The guard would still fire if the call runs in a destructor during another
+    // panic.
+    let conn = ScopeGuard::into_inner(conn);
     if is_dirty {
-        kill_silently(*conn);
+        kill_silently(conn);
     }
     let section = section?;
     match (section.value, section.error) {

@@ -241,6 +241,19 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     assert_free(&lock_name(&database));
 }
 
+/// A test fixture does this if it reverts its migrations in `Drop` and the test fails.
+#[test]
+fn migrations_in_a_destructor_during_a_panic_leave_the_connection_usable() {
+    let (database, migrations) = (database(), three_tables());
+    let mut conn = database.connect();
+    let session = id(&mut conn);
+    conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
+    let reverted = during_a_panic(|| conn.revert_all_migrations_locked(source(&migrations), SOON));
+    assert_eq!(texts(reverted.unwrap()), ["3", "2", "1"]);
+    assert_eq!(id(&mut conn), session);
+    assert!(!is_marked(&mut conn));
+}
+
 fn is_marked(conn: &mut DbConnection) -> bool {
     AnsiTransactionManager::is_broken_transaction_manager(conn)
 }

@@ -57,6 +57,25 @@ pub fn panic_on_purpose() -> ! {
     panic::resume_unwind(Box::new("on purpose"))
 }
 
+/// Calls `work` from a destructor while a panic unwinds, and returns its result. `work` itself must not panic, because
+/// that would abort the process.
+pub fn during_a_panic<T>(work: impl FnOnce() -> T) -> T {
+    struct OnDrop<F: FnOnce()>(Option<F>);
+
+    impl<F: FnOnce()> Drop for OnDrop<F> {
+        fn drop(&mut self) {
+            self.0.take().into_iter().for_each(|work| work());
+        }
+    }
+
+    let mut result = None;
+    let _ = panic::catch_unwind(panic::AssertUnwindSafe(|| {
+        let _on_drop = OnDrop(Some(|| result = Some(work())));
+        panic_on_purpose()
+    }));
+    result.expect("the destructor has run")
+}
+
 pub fn is_mysql() -> bool {
     !server().product().is_mariadb()
 }
