@@ -3,7 +3,6 @@
 
 use std::{
     sync::{Arc, Weak},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -191,17 +190,17 @@ where
             if self.home(known) == Some(node) {
                 return Some((node, guard));
             }
-            self.take_back(node, guard);
+            self.take_back(node, guard, false);
         }
         None
     }
 
-    pub(super) fn take_back(&mut self, node: usize, mut guard: Box<Guard<M>>) {
+    pub(super) fn take_back(&mut self, node: usize, mut guard: Box<Guard<M>>, has_panicked: bool) {
         match guard.transaction_left_open() {
             Some(error) => self.left_open = Some((node, error)),
             None => self.left_open = self.left_open.take().filter(|(of, _)| *of != node),
         }
-        if thread::panicking() {
+        if has_panicked {
             // Who knows what the closure has left there.
             status::mark_broken(&mut **guard);
         }

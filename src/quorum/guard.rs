@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
+use scopeguard::ScopeGuard;
 
 use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members, message::Guard};
 use crate::{driver::connection::AnyConnection, name::LockName, section::log_line::TARGET};
@@ -84,8 +85,12 @@ where
             return None;
         };
         let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);
-        let mut lent = scopeguard::guard(guard, |guard| attempt.take_back(node, guard));
-        Some(work(&home, &mut lent))
+        // `thread::panicking` can't tell whether `work` has panicked, since a destructor may call this during a panic.
+        let mut lent = scopeguard::guard(guard, |guard| attempt.take_back(node, guard, true));
+        let value = work(&home, &mut lent);
+        let guard = ScopeGuard::into_inner(lent);
+        self.attempt.take_back(node, guard, false);
+        Some(value)
     }
 
     /// Runs `work` as the only one, and releases the lock.

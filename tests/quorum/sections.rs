@@ -22,7 +22,10 @@ use testkit::{
     failing::*,
     hooks::before_each_statement,
     interrupting::{ATTEMPTS, InterruptingProxy},
-    world::{Manager, PATIENCE, begin, fresh, get_lock, id, number, panic_on_purpose, release_lock, wait_until},
+    world::{
+        Manager, PATIENCE, begin, during_a_panic, fresh, get_lock, id, number, panic_on_purpose, release_lock,
+        wait_until,
+    },
 };
 
 use crate::fixture::*;
@@ -51,6 +54,24 @@ fn the_error_of_the_closure_comes_back_and_the_lock_is_free() {
     });
     assert!(matches!(outcome, Err(QuorumError::Lock(NamedLockError::Database(_)))), "{outcome:?}");
     assert_free(servers(), &name);
+}
+
+#[test]
+fn a_section_in_a_destructor_during_a_panic_succeeds() {
+    let (quorum, name) = (quorum(), fresh("destructor"));
+    during_a_panic(|| quorum.run(&lock(&name), |_| Outcome::Ok(()))).unwrap();
+    assert_free(servers(), &name);
+}
+
+#[test]
+fn a_guard_in_a_destructor_during_a_panic_runs_several_transactions() {
+    let (quorum, name) = (quorum(), fresh("destructor_guard"));
+    let mut guard = quorum.acquire(&lock(&name)).unwrap();
+    let transaction = |()| guard.with_conn(|conn| conn.transaction(|conn| conn.batch_execute("DO 0")));
+    for result in during_a_panic(|| [(); 2].map(transaction)) {
+        result.unwrap().unwrap();
+    }
+    guard.release().unwrap();
 }
 
 #[test]
