@@ -18,6 +18,11 @@ fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     (line.replace("/srv/shop", folder.path().to_str().unwrap()), folder)
 }
 
+/// Returns the line of docs/jobs.md that runs `program`, without that last word.
+fn backup_line(program: &str) -> &'static str {
+    include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program)).expect(program)
+}
+
 /// Starts a line as cron and systemd do: in a session of its own, without input, and with only these variables.
 fn start_as_service(environment: &str, line: &str) -> Program {
     let start = format!("exec setsid env -i {environment} /bin/sh -c \"exec $0\" </dev/null");
@@ -85,8 +90,7 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs_with_the_variable
     let database = database();
     init(&database, &[]);
     let start = |program: &str| {
-        let line = include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program));
-        let line = format!("{} -c 'echo attempt $NAMED_LOCK_ATTEMPT; cat'", line.expect(program));
+        let line = format!("{} -c 'echo attempt $NAMED_LOCK_ATTEMPT; cat'", backup_line(program));
         Program::start(shell(&line).env("DATABASE_URL", &database.url))
     };
     let incremental = start("./incremental");
@@ -99,5 +103,45 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs_with_the_variable
     for mut backup in [incremental, full] {
         let ended = backup.finish();
         assert_eq!((ended.status, &*ended.stdout, &*ended.stderr), (0, "attempt 1\n", ""));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
+    #[test]
+    fn a_call_beside_a_long_backup_stops_waiting_and_exits_silently() {
+        // The recipe's lock has a fixed name, which another test also uses on the shared server.
+        let server = private_server();
+        let mut long_backup = connect_to(&server);
+        assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
+        let line = format!("{} echo ran", backup_line("./full"));
+        let mut call = Program::start(shell(&line).env("DATABASE_URL", server.url()));
+        call.status_within(2 * PATIENCE);
+        let ended = call.finish();
+        assert_eq!((ended.status, &*ended.stdout, &*ended.stderr), (0, "", ""));
+    }
+
+    #[test]
+    fn after_a_loss_a_nested_command_gets_a_long_grace_time_only_if_both_calls_allow_it() {
+        let lose_both_locks = |outer_grace: &str| {
+            let [outer, inner] = ["outer", "inner"].map(fresh);
+            // The command survives TERM, and ends when its input is closed. A shorter idle limit would cap `--grace`.
+            let script =
+                "trap 'echo terminated' TERM; echo started; until read line; [ $? -le 128 ]; do :; done; echo finished";
+            let run = "named-lock run --idle-limit 1h";
+            let line = format!(r#"exec {run} {outer_grace} {outer} {run} --grace 30m {inner} bash -c "$0""#);
+            let call = Program::start(shell(&line).arg(script));
+            call.stdout.wait_for("started");
+            [outer, inner].map(|name| holder(&name).expect("a holder")).into_iter().for_each(kill);
+            call.stdout.wait_for("terminated");
+            call
+        };
+        let (mut both, mut inner_only) = (lose_both_locks("--grace 30m"), lose_both_locks(""));
+        assert_eq!(inner_only.status(), 76);
+        assert!(!inner_only.finish().stdout.contains("finished"));
+        let both = both.finish();
+        assert!(both.status == 76 && both.stdout.contains("finished"), "{both:?}");
     }
 }

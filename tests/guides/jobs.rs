@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use diesel::{QueryResult, connection::SimpleConnection, r2d2::Pool};
+use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{
     job::{JobOutcome, JobState, SingletonJob},
     migration::{MIGRATIONS, MigrationExt},
@@ -62,6 +62,24 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
     });
     assert_eq!(first.unwrap(), JobOutcome::Ran(()));
     assert_eq!(second.unwrap().join().unwrap().unwrap(), JobOutcome::Ran(()));
+}
+
+mod slow {
+    use super::*;
+
+    /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
+    #[test]
+    fn a_call_beside_a_long_backup_stops_waiting_and_returns_busy() {
+        // The recipe's lock has a fixed name, which another test also uses on the shared server.
+        let server = start(&[]);
+        let mut long_backup = connect_to(&server);
+        assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
+        let (job, mut conn) = (SingletonJob::new("backup:full").unwrap(), connect_to(&server));
+        let call = thread::spawn(move || back_up(&job, &mut conn, || Ok(())));
+        wait_at_most(2 * PATIENCE, "the call to stop waiting", || call.is_finished());
+        let outcome = call.join().unwrap().unwrap();
+        assert!(matches!(outcome, JobOutcome::Busy(Some(_))), "{outcome:?}");
+    }
 }
 
 #[test]
@@ -123,6 +141,48 @@ fn the_service_retries_its_job_after_a_failed_query() {
         let retried = service::tick(&pool, &database.url, |conn| same_query(conn).map(|_| 1));
         assert_eq!(retried.unwrap(), JobOutcome::Ran(1));
     });
+}
+
+#[test]
+fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_a_dead_process() {
+    let database = database();
+    let mut conn = database.connect();
+    conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    conn.batch_execute("CREATE TABLE orders (id INT); CREATE TABLE copies (id INT); INSERT INTO orders VALUES (1)")
+        .unwrap();
+    // This row lock keeps each `INSERT … SELECT` running until the commit below.
+    let mut row_holder = database.connect();
+    row_holder.batch_execute("BEGIN; SELECT * FROM orders FOR UPDATE").unwrap();
+    let start_tick = |url: String| {
+        let (started, session) = mpsc::channel();
+        let tick = thread::spawn(move || {
+            let pool = Pool::builder().max_size(1).build(Manager::new(&url)).unwrap();
+            service::tick(&pool, &url, |conn| {
+                started.send(id(conn)).unwrap();
+                match number(conn, "SELECT COUNT(*) AS number FROM copies") {
+                    Some(0) => sql_query("INSERT INTO copies SELECT * FROM orders").execute(conn),
+                    _ => Ok(0),
+                }
+            })
+        });
+        let session = session.recv_timeout(PATIENCE).expect("the job starts");
+        wait_until_running(session, "^INSERT INTO copies");
+        (tick, session)
+    };
+
+    let proxy = Proxy::to(server());
+    let (killed, killed_session) = start_tick(proxy.url().replace("/test", &format!("/{}", database.name)));
+    // The server sees the same as after `kill -9`: all connections of the process close.
+    proxy.close();
+    killed.join().unwrap().unwrap_err();
+    assert_free_soon(
+        SingletonJob::new("shop:clean-up").unwrap().per_database().lock_name_on(&mut conn).unwrap().as_str(),
+    );
+    let (retry, _) = start_tick(database.url.clone());
+    row_holder.batch_execute("COMMIT").unwrap();
+    assert_eq!(retry.join().unwrap().unwrap(), JobOutcome::Ran(1));
+    wait_until("the dead process's session to end", || !is_alive(killed_session));
+    assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM copies"), Some(1));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use diesel_named_lock::{
-    NamedLock, NamedLockConnection,
+    NamedLock, NamedLockConnection, NamedLockError,
     job::{JobOutcome, SingletonJob},
 };
 
@@ -13,6 +13,10 @@ pub fn back_up(
     conn: &mut (impl NamedLockConnection + Send),
     work: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<JobOutcome<()>> {
-    let lock = NamedLock::new("backup")?.timeout(60 * MINUTE).idle_limit(MINUTE);
-    lock.run(conn, |conn| job.run_kept_alive(conn, |_, _| work()))
+    let lock = NamedLock::new("backup")?.timeout(MINUTE).idle_limit(MINUTE);
+    match lock.run(conn, |conn| Ok(job.run_kept_alive(conn, |_, _| work()))) {
+        // A backup is still running, so leave this job to a later call.
+        Err(NamedLockError::Timeout { holder, .. }) => Ok(JobOutcome::Busy(holder.map(|holder| *holder))),
+        outcome => outcome?,
+    }
 }
