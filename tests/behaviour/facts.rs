@@ -139,8 +139,12 @@ fn a_lock_taken_twice_needs_two_releases() {
 fn a_lock_survives_whatever_ends_a_transaction() {
     let (mut conn, name, table) = (connect(), fresh("survives"), fresh("t"));
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
-    for statement in ["COMMIT", "ROLLBACK", &format!("CREATE TABLE {table} (a INT)"), &format!("DROP TABLE {table}")] {
+    let (create, drop) = (format!("CREATE TABLE {table} (a INT)"), format!("DROP TABLE {table}"));
+    for statement in ["COMMIT", "ROLLBACK", "BEGIN", &create, &drop] {
+        // A savepoint lasts as long as its transaction, so it shows whether that transaction is still open.
+        conn.batch_execute("BEGIN; SAVEPOINT probe; ROLLBACK TO probe").unwrap();
         conn.batch_execute(statement).unwrap();
+        assert!(conn.batch_execute("ROLLBACK TO probe").is_err(), "{statement} did not end the transaction");
         assert_eq!(holder(&name), Some(id(&mut conn)), "after {statement}");
     }
 }

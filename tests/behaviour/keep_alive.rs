@@ -15,7 +15,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, Section, Watch}
 use scopeguard::guard;
 use test_server::Server;
 
-use testkit::{backend::DbConnection, world::*};
+use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 use testkit::proxy::Proxy;
 
@@ -141,10 +141,14 @@ fn a_session_killed_during_the_computation_is_noticed_by_it_and_lost() {
 
 #[test]
 fn pings_that_kill_query_interrupts_are_no_loss() {
-    let (mut conn, name) = (connect(), fresh("interrupted"));
+    let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted"));
+    let mut conn = DbConnection::establish(proxy.url()).unwrap();
     let own = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         conn.keep_alive_while(Duration::from_millis(1), |watch| {
+            // A real `KILL QUERY` may miss every ping, so the proxy interrupts one for certain.
+            proxy.interrupt(1, "");
+            wait_until("an interrupted ping", || proxy.interrupted() == 1);
             let mut killer = connect();
             for _ in 0..300 {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("KILL QUERY");

@@ -269,6 +269,9 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
     let (mut conn, mut observer) = (connect(), connect());
     let (session, dry) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
     let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
+    // On a busy machine, `KILL QUERY` may never hit a short statement. So the first section has to wait for this
+    // holder, with half of its locks acquired, until it is interrupted.
+    let mut first_holder = Some(hold_elsewhere(&names[6]));
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut killer = connect();
@@ -283,10 +286,11 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
         while start.elapsed() < Duration::from_secs(3) || (ok == 0 && start.elapsed() < PATIENCE) {
             let own = session.load(Ordering::Relaxed);
             let mut held = 0;
-            let outcome: Outcome<()> = lock(&names).run(&mut conn, |_| {
+            let outcome: Outcome<()> = lock(&names).timeout(PATIENCE).run(&mut conn, |_| {
                 held = count(&mut observer, &names, &format!("IS_USED_LOCK(name) <=> {own}"));
                 Ok(())
             });
+            drop(first_holder.take());
             match outcome {
                 Ok(()) => {
                     assert_eq!(held, names.len());
@@ -305,5 +309,5 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
         }
     });
     println!("{ok} were Ok, {interrupted} were interrupted, {killed} sessions were killed");
-    assert!(ok > 0);
+    assert!(ok > 0 && interrupted + killed > 0, "no section succeeded, or none was interrupted");
 }

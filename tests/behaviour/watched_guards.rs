@@ -19,6 +19,7 @@ use test_server::Server;
 
 use testkit::{
     backend::{Db, DbConnection},
+    interrupting::InterruptingProxy,
     logged::logged,
     proxy::Proxy,
     world::*,
@@ -240,7 +241,12 @@ fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
 #[test]
 fn pings_that_kill_query_interrupts_are_no_loss() {
     let name = fresh("watched_interrupted");
-    let watched = guard_on(connect(), &name).keep_alive(Duration::from_millis(1)).unwrap();
+    let proxy = InterruptingProxy::to(server().tcp_url());
+    let conn = DbConnection::establish(proxy.url()).unwrap();
+    let watched = guard_on(conn, &name).keep_alive(Duration::from_millis(1)).unwrap();
+    // A real `KILL QUERY` may miss every ping, so the proxy interrupts one for certain.
+    proxy.interrupt(1, "");
+    wait_until("an interrupted ping", || proxy.interrupted() == 1);
     let mut killer = connect();
     for _ in 0..100 {
         killer.batch_execute(&format!("KILL QUERY {}", watched.connection_id())).expect("KILL QUERY");

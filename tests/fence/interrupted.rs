@@ -8,7 +8,7 @@ use std::{
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
-use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
+use testkit::{backend::DbConnection, hooks::Interruptions, interrupting::InterruptingProxy, world::*};
 
 use crate::fixture::*;
 
@@ -81,18 +81,24 @@ fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
 /// Does something again and again while its session's statements are killed. Returns how often it was done.
 fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
     let mut conn = database.connect();
+    let interruptions = Interruptions::on(&mut conn);
     let own = AtomicU64::new(id(&mut conn));
     while_queries_are_killed(&own, Duration::from_micros(100), || {
         let (start, mut done) = (Instant::now(), 0);
-        while start.elapsed() < Duration::from_secs(2) || (done == 0 && start.elapsed() < PATIENCE) {
+        while start.elapsed() < Duration::from_secs(2)
+            || (done == 0 && start.elapsed() < PATIENCE)
+            || interruptions.are_awaited()
+        {
             if attempt(&mut conn) {
                 done += 1;
             } else {
                 // It may have been killed, or Diesel may begin no more transactions on it.
                 conn = database.connect();
+                interruptions.also_on(&mut conn);
                 own.store(id(&mut conn), Ordering::Relaxed);
             }
         }
+        interruptions.skip_if_none();
         done
     })
 }

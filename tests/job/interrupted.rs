@@ -12,7 +12,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::DbConnection,
-    hooks::before_each_statement,
+    hooks::{Interruptions, before_each_statement},
     interrupting::{ATTEMPTS, InterruptingProxy},
     world::*,
 };
@@ -133,11 +133,15 @@ fn the_status_is_told_however_often_its_queries_are_interrupted() {
 fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
     let database = database_with_ledger();
     let mut conn = database.connect();
+    let interruptions = Interruptions::on(&mut conn);
     let own = AtomicU64::new(id(&mut conn));
     let (mut ran, mut failed) = (0, 0);
     while_queries_are_killed(&own, Duration::from_micros(300), || {
         let start = Instant::now();
-        while start.elapsed() < Duration::from_secs(2) || (ran == 0 && start.elapsed() < PATIENCE) {
+        while start.elapsed() < Duration::from_secs(2)
+            || (ran == 0 && start.elapsed() < PATIENCE)
+            || interruptions.are_awaited()
+        {
             let job = job("rain").at_most_every(HOUR).no_retry_after_failure();
             match run(&job, &mut conn) {
                 Ok(outcome) => {
@@ -158,6 +162,7 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
                     // One that was interrupted in its acquire may have been killed.
                     if !is_alive(own.load(Ordering::Relaxed)) {
                         conn = database.connect();
+                        interruptions.also_on(&mut conn);
                         own.store(id(&mut conn), Ordering::Relaxed);
                     }
                 }
@@ -166,6 +171,7 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
     });
     println!("{ran} ran, {failed} were interrupted at their lock");
     assert!(ran > 0);
+    interruptions.skip_if_none();
 }
 
 #[test]

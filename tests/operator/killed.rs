@@ -18,6 +18,7 @@ use diesel_named_lock::{
 use testkit::{
     backend::DbConnection,
     clusters::{connect_to, start},
+    hooks::Interruptions,
     world::*,
 };
 
@@ -33,6 +34,7 @@ fn under_a_rain_of_kill_query(
     mut query: impl FnMut(&mut DbConnection) -> bool,
 ) {
     let (over, own) = (AtomicBool::new(false), id(conn));
+    let interruptions = Interruptions::on(conn);
     let (start, mut responded) = (Instant::now(), false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -44,11 +46,13 @@ fn under_a_rain_of_kill_query(
             }
         });
         let _over = scopeguard::guard((), |()| over.store(true, Ordering::Relaxed));
-        while start.elapsed() < LONG_ENOUGH || (!responded && start.elapsed() < PATIENCE) {
+        while start.elapsed() < LONG_ENOUGH || (!responded && start.elapsed() < PATIENCE) || interruptions.are_awaited()
+        {
             responded |= query(conn);
         }
     });
     assert!(responded, "no query ever succeeded");
+    interruptions.skip_if_none();
 }
 
 #[test]

@@ -138,14 +138,17 @@ fn a_section_that_asks_during_the_release_is_not_lost() {
 #[test]
 fn no_section_is_lost_because_the_next_one_has_given_up() {
     let (locks, name) = (grouped(pool_without_ping(2)), lock_name("giving_up"));
+    let timeouts = AtomicU64::new(0);
     let contend = || {
         for _ in 0..1000 {
             let outcome =
                 locks.with_named_lock(&name, Duration::from_micros(fastrand::u64(1..200)), |_| Outcome::Ok(()));
             assert!(!outcome.as_ref().is_err_and(NamedLockError::work_ran), "{outcome:?}");
+            timeouts.fetch_add(outcome.is_err_and(|error| error.is_timeout()).into(), SeqCst);
         }
     };
     thread::scope(|scope| drop([(); 6].map(|()| scope.spawn(contend))));
+    assert!(timeouts.load(SeqCst) > 0, "no thread has timed out");
     assert_free(name.as_str());
 }
 
@@ -387,6 +390,7 @@ fn no_two_sections_that_end_in_ok_overlap_whatever_is_killed() {
     alone.sort();
     let overlaps = alone.windows(2).filter(|pair| pair[1].0 < pair[0].1).count();
     println!("{} sections, {} kills, {lost} that were not told Ok", sections.len(), killed.load(SeqCst));
+    assert!(lost > 0, "no kill has hit a section");
     assert!(alone.len() > 20, "there was something to overlap");
     assert_eq!(overlaps, 0, "sections that were told they were alone");
     assert_free_soon(name.as_str());

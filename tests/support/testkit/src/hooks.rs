@@ -1,6 +1,54 @@
 //! Hooks with which a test acts between two statements of the crate.
 
-use diesel::connection::{Instrumentation, InstrumentationEvent};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
+
+use diesel::connection::{Connection, Instrumentation, InstrumentationEvent};
+
+use crate::world::{SOON, skip};
+
+/// Records whether a stress test has interrupted any statement. The crate retries most statements that `KILL QUERY`
+/// interrupts, so the test can't tell that from its results.
+pub struct Interruptions {
+    has_failed: Arc<AtomicBool>,
+    start: Instant,
+}
+
+impl Interruptions {
+    /// Starts recording on a connection, whose hook it replaces.
+    pub fn on(conn: &mut impl Connection) -> Self {
+        let interruptions = Self { has_failed: Arc::default(), start: Instant::now() };
+        interruptions.also_on(conn);
+        interruptions
+    }
+
+    pub fn also_on(&self, conn: &mut impl Connection) {
+        let has_failed = Arc::clone(&self.has_failed);
+        conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
+            if matches!(event, InstrumentationEvent::FinishQuery { error: Some(_), .. }) {
+                has_failed.store(true, Ordering::Relaxed);
+            }
+        });
+    }
+
+    /// Returns whether the test should continue because no statement has been interrupted yet. That is the case for at
+    /// most [`SOON`], since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB 10.5.
+    pub fn are_awaited(&self) -> bool {
+        !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < SOON
+    }
+
+    /// Reports the test as skipped if no statement was interrupted, because it has then proved nothing.
+    pub fn skip_if_none(self) {
+        if !self.has_failed.load(Ordering::Relaxed) {
+            skip("a `KILL QUERY` that hits a short statement");
+        }
+    }
+}
 
 /// Returns a hook that calls `act` with the SQL of each statement, before that is sent.
 pub fn before_each_statement(mut act: impl FnMut(&str) + Send + 'static) -> impl Instrumentation {
