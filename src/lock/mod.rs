@@ -164,10 +164,10 @@ impl NamedLock {
     /// The time that the server waits is rounded up to a whole millisecond, or to a whole second if it is above 49
     /// days. If the wait takes several statements, each later statement waits only for the time that is left.
     ///
-    /// MySQL's `max_execution_time` does not shorten the timeout, unless `max_error_count` is 0. If
-    /// `max_execution_time` interrupts a wait whose timeout is a whole number of seconds, the crate sends a second
-    /// statement that waits for the remaining time. The session then queues behind any sessions that have started to
-    /// wait in the meantime.
+    /// MySQL's `max_execution_time` normally does not shorten the timeout. If that limit interrupts a wait whose
+    /// timeout is a whole number of seconds, the crate sends a second statement that waits for the remaining time. The
+    /// session then queues behind any sessions that have started to wait in the meantime. In rare cases, for example if
+    /// `max_error_count` is 0, the section fails with [`NamedLockError::Interrupted`] instead.
     ///
     /// MariaDB's `max_statement_time` does interrupt a wait that lasts longer than that limit. The section then fails
     /// with [`NamedLockError::Interrupted`].
@@ -207,7 +207,7 @@ impl NamedLock {
     /// The wait ends only if the lock is granted, the server detects a deadlock, the wait is killed with `KILL`, the
     /// connection is lost, or the session's time limit for statements expires. An expired time limit is reported as
     /// [`NamedLockError::Interrupted`]. On MariaDB, that limit is `max_statement_time`. On MySQL, it is
-    /// `max_execution_time`, which, if set, ends the wait only after 49 days.
+    /// `max_execution_time`, which normally does not end the wait before 49 days have passed.
     ///
     /// ```
     /// # use diesel_named_lock::NamedLock;

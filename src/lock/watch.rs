@@ -47,8 +47,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Creates a watch that measures silence from `start`. `start` must be a time before the session's latest response,
-    /// so that the watch never underestimates how long the session has been idle.
+    /// Creates a watch that measures silence from `start`. Where possible, pass a time before the session's latest
+    /// response. Otherwise, the watch underestimates how long the session has been idle, until a ping succeeds.
     pub(crate) fn new(start: Instant, max_silence: Duration, name: String) -> Self {
         let (lost_at, last_success_nanos) = (OnceLock::new(), 0.into());
         Self {

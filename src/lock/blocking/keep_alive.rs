@@ -94,8 +94,9 @@ where
             let mut end = watch.ping_while(interval, &stop_receiver, || still_holds(&mut guard));
             if watch.is_lost() {
                 status::mark_broken(&mut *guard);
-                // Wait for the request to stop, and then kill the session. If the ping was only interrupted, the
-                // session is still alive, and the release could succeed even though we have reported a loss.
+                // Wait until the `WatchedGuard` tells this thread to stop, and then kill the session. If the ping was
+                // only interrupted, the session is still alive, and the release could succeed even though we have
+                // reported a loss.
                 end = end.or_else(|| stop_receiver.recv().ok());
                 ready(kill_own::<Blocking, _>(&mut *guard));
             }
@@ -191,7 +192,8 @@ impl<G> WatchedGuard<G> {
     }
 
     /// Stops the pings, makes the ping thread call `end` with the guard, and waits for the result. Returns `None` if
-    /// the lock counts as lost before `end` has returned, or if the application's `Instrumentation` hook panicked.
+    /// the session's `wait_timeout` has passed since the last successful ping and `end` has not returned yet. Also
+    /// returns `None` if the ping thread panicked, for example in the application's `Instrumentation` hook.
     pub(crate) fn end<T: Send + 'static>(&mut self, end: impl FnOnce(G) -> T + Send + 'static) -> Option<T> {
         let result_receiver = self.stop(end);
         loop {

@@ -180,7 +180,8 @@ impl<P: BlockingAccess> ActiveSection<P> {
         status::depth(self.conn())
     }
 
-    /// Returns whether the server confirms that this session holds the locks.
+    /// Returns whether the server confirms that this session holds the locks. On MariaDB, the session must also be
+    /// outside a transaction.
     pub(crate) fn is_confirmed(&mut self) -> bool {
         let (conn, tracker) = &mut *self.guarded;
         ready(tracker.is_confirmed::<Blocking, _>(conn.connection()))

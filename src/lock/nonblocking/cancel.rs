@@ -1,8 +1,9 @@
 //! Closes a connection, or marks it as broken, if the future that uses it is dropped.
 //!
-//! A dropped future may leave a response unread, and the next statement would mistake that response for its own. Each
-//! type of drop guard in this module prevents the connection from being reused in that state. `CloseOnDrop` covers a
-//! whole section, and `PoisonOnDrop` covers individual queries.
+//! A dropped future may leave a response unread, and the next statement would mistake that response for its own. This
+//! module has two drop guards for that case. `CloseOnDrop` covers a whole section, and closes the connection.
+//! `PoisonOnDrop` covers individual queries, and marks the connection as broken. Some pools reuse such a connection
+//! anyway, so `kill_on_drop` returns a `PoisonOnDrop` that also kills the session.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

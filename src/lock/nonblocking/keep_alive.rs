@@ -115,8 +115,8 @@ async fn ping_until_stopped<G: Watchable>(
         }
     }
     drop(mark_lost_on_drop);
-    // The lock is lost, so the session must be killed. Wait for the request to stop first, because a later `KILL` is
-    // less likely to fail.
+    // We have reported a loss, so kill the session to make the release fail too. First wait until the `WatchedGuard`
+    // tells this task to stop, because a later `KILL` is less likely to fail.
     if !is_stopped {
         let _ = stop_receiver.await;
     }
@@ -180,8 +180,9 @@ impl<G> WatchedGuard<G> {
     /// Stops the pings and returns the guard. You get the guard even if its lock was lost, in which case releasing the
     /// guard returns the error.
     ///
-    /// If a ping is in progress, this method waits for its response, for at most the ping's
-    /// [time limit](crate::docs::nonblocking#time-limits) plus one second.
+    /// If a ping is in progress, this method waits until the ping gets a response or reaches its
+    /// [time limit](crate::docs::nonblocking#time-limits). If the server does not respond, the attempt to kill the
+    /// session takes up to one more second.
     ///
     /// # Panics
     ///

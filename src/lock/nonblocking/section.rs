@@ -172,7 +172,8 @@ impl<P: AsyncAccess> ActiveSection<P> {
         matches!(status::depth(self.conn()), Ok(0))
     }
 
-    /// Returns whether the server confirms that this session holds the locks.
+    /// Returns whether the server confirms that this session holds the locks. On MariaDB, the session must also be
+    /// outside a transaction.
     pub(crate) async fn is_confirmed(&mut self) -> bool {
         let (conn, tracker) = self.armed.parts();
         tracker.is_confirmed::<Nonblocking, _>(conn).await
