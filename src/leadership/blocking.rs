@@ -103,13 +103,13 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
 
     /// Makes a new leader hold the lock for the duration of the [idle limit](Self::idle_limit) before its campaign
     /// returns. This gives the old leader time to notice that its session was killed, or that its server failed or was
-    /// demoted. By the time the new leader starts, the old leader's [`is_leader`](Leadership::is_leader) returns
-    /// `false`.
+    /// demoted. In those cases, the old leader's [`is_leader`](Leadership::is_leader) returns `false` by the time the
+    /// new leader starts.
     ///
     /// This option delays every election by the idle limit, even after the old leader has resigned. The delay comes on
-    /// top of the campaign's timeout. No other candidate may have a longer idle limit than this candidate. The option
-    /// does not help if an old primary stays writable, or if the old leader was paused after its last call to
-    /// `is_leader`.
+    /// top of the campaign's timeout. For the delay to be long enough, no other candidate may have a longer idle limit
+    /// than this candidate. The option does not help if an old primary stays writable, or if the old leader was
+    /// paused after its last call to `is_leader`.
     ///
     /// Off by default.
     ///
@@ -157,9 +157,10 @@ impl<C: AnyConnection + Send + 'static> LeaderElection<C> {
     /// forever, and zero makes a single attempt.
     ///
     /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
-    /// seconds, or when the pool's own timeout expires. It stops waiting for the lock 10 seconds after the server's
-    /// response was due. Both steps run on a separate thread. If a step hangs, its thread is detached, and lives on
-    /// until the operating system ends the blocked call.
+    /// seconds. If `connect` uses a pool, the pool's own timeout also applies. If the server does not respond to a
+    /// request for the lock, the campaign stops waiting 10 seconds after the response was due. Connecting and waiting
+    /// for the lock each run on a separate thread. If either step hangs, its thread is detached, and lives on until
+    /// the operating system ends the blocked call.
     ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
     /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new

@@ -108,8 +108,9 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
     /// forever, and zero makes a single attempt. The future may be dropped at any moment.
     ///
     /// **`timeout` does not limit the time for connecting.** The campaign stops waiting for a connection after 35
-    /// seconds, or when the pool's own timeout expires. It stops waiting for the lock 10 seconds after the server's
-    /// response was due. Give candidates a dedicated pool or dedicated connections.
+    /// seconds. If `connect` uses a pool, the pool's own timeout also applies. If the server does not respond to a
+    /// request for the lock, the campaign stops waiting 10 seconds after the response was due. Give candidates a
+    /// dedicated pool or dedicated connections.
     ///
     /// The candidate waits in the server's queue for the lock, and rejoins that queue once per
     /// [`idle_limit`](Self::idle_limit). After a transient error, it logs the error at `warn` and retries on a new

@@ -45,10 +45,10 @@ use crate::{
 /// turnstile first come, first served. A permit belongs to a session like any named lock, so it can't leak: if a
 /// process dies, the server frees its permit at once.
 ///
-/// A section keeps its permit until it ends. As with any lock, it returns [`Lost`](NamedLockError::Lost) instead of
-/// `Ok` if the permit was lost. Log lines and errors name the specific lock that they concern, such as `mail:permit#2`.
-/// The exceptions are [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue, which use the name
-/// `mail:permit` for all permits. These names are the same in all versions of this crate.
+/// A permit stays held until its section ends. As with any lock, the section returns [`Lost`](NamedLockError::Lost)
+/// instead of `Ok` if the permit was lost. Log lines and errors name the specific lock that they concern, such as
+/// `mail:permit#2`. The exceptions are [`AlreadyHeld`](NamedLockError::AlreadyHeld) and errors from a pool's queue,
+/// which use the name `mail:permit` for all permits. These names are the same in all versions of this crate.
 ///
 /// [`NamedLock::holders`] returns the sessions that hold permits.
 /// [`NamedLocks::grouped`](crate::operator::NamedLocks::grouped) lists both the holders and the waiters, for all names.
@@ -56,10 +56,10 @@ use crate::{
 /// # What it costs
 ///
 /// If a permit is free, a section costs two round trips, as with any lock. If no permit is free, the first waiting
-/// section polls for one, with statements that each last from 1 ms to 50 ms on the server. Only one session polls for
-/// each name, and it sends at most about 20 statements a second. The other sections wait in the server's queue, as they
-/// would for any lock. So a permit that becomes free is acquired within 50 ms, or within a few milliseconds if sections
-/// are short.
+/// section polls for one, with statements that each last from 1 ms to 50 ms on the server. For each name, only one
+/// session polls at a time, and it sends at most about 20 statements a second. The other sections wait in the server's
+/// queue, as they would for any lock. So a permit that becomes free is acquired within 50 ms, or within a few
+/// milliseconds if sections are short.
 ///
 /// In a [`NamedLockPool`](crate::pool::NamedLockPool), only one thread at a time waits for a permit on the server,
 /// while the other threads queue without a connection. Permits are never handed off from thread to thread, so each
@@ -204,9 +204,9 @@ impl Permits {
 /// # What it costs
 ///
 /// If the lock is free, a shared section costs two round trips. An exclusive section costs 14, because each of its
-/// statements acquires or releases ten locks. An exclusive section that has to wait needs a few more round trips, but
-/// it waits in the server's queue and does not poll. A shared section also waits without polling while the lock is held
-/// exclusively.
+/// statements acquires or releases up to ten locks. An exclusive section that has to wait needs additional round trips,
+/// but it waits in the server's queue and does not poll. A shared section also waits without polling while the lock is
+/// held exclusively.
 ///
 /// # What it does not promise
 ///

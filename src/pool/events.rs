@@ -12,7 +12,7 @@ use crate::{error::NamedLockError, name::LockName};
 /// panics, the panic propagates to the caller of the section, and no lock is leaked.
 ///
 /// If the section itself panics, no event reports its end. If acquiring the lock fails for any reason other than a
-/// timeout, no event is sent at all.
+/// timeout or a failed checkout, no event is sent at all.
 ///
 /// ```
 /// use std::sync::atomic::{AtomicU64, Ordering};

@@ -9,8 +9,9 @@ use crate::time::Deadline;
 
 /// The kind of waiter that is an async task. A task awaits its turn, and leaves the line if its future is dropped.
 ///
-/// Tasks have no ids, so the queue detects no deadlocks among them. A task may run several sections concurrently, so a
-/// task that waits for a turn that it already owns is not necessarily deadlocked.
+/// A task may run several sections concurrently, so a task that waits for a turn that it already owns is not
+/// necessarily deadlocked. The queue therefore does not track which task a waiter belongs to, and detects no deadlocks
+/// among tasks.
 pub(crate) struct Tasks;
 
 impl WaiterKind for Tasks {

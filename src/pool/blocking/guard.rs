@@ -81,8 +81,8 @@ where
     /// Returns any [`NamedLockError`] for which [`work_ran`](NamedLockError::work_ran) is `false`. No lock is held
     /// after an error.
     pub fn acquire(&self, lock: &NamedLock) -> Result<PooledGuard<M>, NamedLockError> {
-        // Accept no unproven hand-off. A guard may live for hours, and its owner must not learn only at the end that
-        // the lock was never held.
+        // Refuse a hand-off that the server has not confirmed yet. A guard may live for hours, and its owner must not
+        // learn only at the end that the lock was never held.
         let pooled = PooledSection::new(self, lock)?.enter(false)?;
         pooled.detach();
         Ok(PooledGuard { pooled: Some(pooled), locks: self.clone(), lock: lock.clone(), turns: Arc::default() })

@@ -40,7 +40,7 @@ where
 {
     pub(super) active: ActivePooledSection<M>,
     /// The turn in the queue for the first lock. `None` for permits and for shared access, where other threads may
-    /// hold the lock at the same time.
+    /// hold the lock at the same time. Also `None` after `PooledGuard::keep_alive` has taken the turn.
     pub(super) turn: Option<Turn<M>>,
     /// The turns for the remaining locks, if the section has several.
     pub(super) other_turns: Vec<Turn<M>>,

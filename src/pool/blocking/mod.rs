@@ -2,7 +2,7 @@
 //!
 //! This file has the public methods and the builder. `section.rs` starts a section, `hand_off.rs` ends it, and
 //! `guard.rs` wraps it in a guard. `clean_sessions.rs` is an r2d2 manager that works with or without a `NamedLockPool`.
-//! The parent module's overview defines the terms.
+//! The overview in `src/pool/mod.rs` defines *turn*, *hand-off* and *group confirmation*.
 
 pub(crate) mod clean_sessions;
 pub(crate) mod guard;

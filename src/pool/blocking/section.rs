@@ -55,8 +55,8 @@ where
         Ok(pooled.release_or_hand_off(options, names, result, may_defer_proof))
     }
 
-    /// Runs a closure that may return any type. Its value does not show whether it succeeded, so the lock is never
-    /// handed off without a confirmation from the server.
+    /// Runs a closure that may return any type. The return value does not show whether the closure succeeded, so the
+    /// lock is never handed off without a confirmation from the server.
     pub(super) fn section<T>(
         self,
         work: impl FnOnce(&mut PooledConnection<M>) -> T,
@@ -69,7 +69,7 @@ where
     /// Waits until this section has its turn in the queue and holds the lock.
     ///
     /// With group confirmation, a lock may be handed off before the server has confirmed that it is still held. If
-    /// `accepts_unproven` is `false`, this section accepts no hand-off from such a pool.
+    /// group confirmation is on and `accepts_unproven` is `false`, this section therefore accepts no hand-off at all.
     pub(super) fn enter(mut self, accepts_unproven: bool) -> Result<PooledLock<M>, NamedLockError> {
         let (hand_offs, names) = (&self.options.hand_offs, self.lock.names());
         let pooled =
@@ -111,7 +111,8 @@ where
         self.queue.enter(name, deadline.instant(), takes_hand_off).map_err(|no_turn| match no_turn {
             NoTurn::OwnTurn => NamedLockError::AlreadyHeld { name: name.clone(), connection_id: None },
             NoTurn::Deadlock if deadline.waits() => NamedLockError::Deadlock { name: name.clone(), source: None },
-            // A section with a timeout of zero never waits, so it can't deadlock. Report a timeout in that case too.
+            // A section with a timeout of zero never waits, so it can't deadlock. Report `NoTurn::Deadlock` as a
+            // timeout for such a section.
             NoTurn::Deadlock | NoTurn::TimedOut => timed_out_in_queue(name, deadline, self.queue.holder(name)),
         })
     }

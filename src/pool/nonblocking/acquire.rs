@@ -34,8 +34,8 @@ use crate::{
 };
 
 /// How long a background task continues a cancelled caller's wait before it checks whether another caller still wants
-/// the lock. A wait for several locks or permits always ends after this time, because it could block a caller that
-/// needs only some of them.
+/// the lock. A wait for several locks or for several permits always ends after this time, because it could block a
+/// caller that needs only some of them.
 const INHERITED_WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 type Acquired<C> = Result<ActiveSection<Owned<C>>, AcquireFailure<Owned<C>>>;
@@ -67,8 +67,8 @@ pub(super) async fn acquire<P: ConnectionPool<DB>, DB: NamedLockBackend>(
             let wait =
                 finish_inherited_wait(shared.clone(), lock.clone(), mem::take(turns), supports_hand_off, pending);
             shared.inherited.spawn(&runtime, name, wait);
-            // The last queued caller may have left since the check above, before there was an inherited wait for it to
-            // end.
+            // The last queued caller may have left between the check above and the spawn. That caller found no
+            // inherited wait to end, so check again here.
             shared.end_unwanted_wait(name);
         }
     });
@@ -89,9 +89,10 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
     /// Returns whether a cancelled caller's wait on the server should continue, which it should if another caller is
     /// queued.
     ///
-    /// The wait is also kept for a future caller if the pool has reached its limit of closing sessions, because closing
-    /// one more connection would temporarily reduce the pool's capacity. This requires a multi-threaded runtime.
-    /// Another runtime may stop polling the wait, and the session could then acquire the lock and keep it.
+    /// The wait is also kept for a future caller if the pool has reached the limit of `ClosingSessions`, because
+    /// closing one more connection would temporarily reduce the pool's capacity. Keeping the wait for that reason
+    /// requires a multi-threaded runtime. A current-thread runtime may stop polling the wait, and the session could
+    /// then acquire the lock and keep it.
     fn should_keep_wait(&self, name: &LockName) -> bool {
         let is_multi_threaded = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         self.queue.waiting(name) > 0 || self.closing.is_full() && Handle::try_current().is_ok_and(is_multi_threaded)

@@ -49,8 +49,8 @@ pub(super) struct PooledLock<P: ConnectionPool<DB>, DB: NamedLockBackend> {
 impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledLock<P, DB> {
     /// Ends the section by handing off the lock if possible, and by releasing it otherwise.
     ///
-    /// A hand-off always requires the server's confirmation that the lock is held. If the closure dropped the future of
-    /// a statement, the connection may be out of sync, and must not reach the next task.
+    /// The lock is handed off only after the server has confirmed that it is held. The confirmation can't be deferred,
+    /// because the closure may have dropped the future of a statement and left the connection out of sync.
     pub(super) async fn release_or_hand_off<T>(
         mut self,
         hand_offs: &HandOffs,

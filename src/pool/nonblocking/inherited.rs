@@ -26,8 +26,8 @@ impl InheritedWaits {
     pub(super) fn spawn(&self, runtime: &Handle, name: &LockName, wait: impl Future<Output = ()> + Send + 'static) {
         let wait: Arc<Wait> = Arc::new(Mutex::new(Some(Box::pin(wait))));
         let polled = wait.clone();
-        // Lock the map before spawning the task. The task may finish and end its turn at once, and the next wait for
-        // this name must not be inserted before this one, which would overwrite it.
+        // Lock the map before spawning the task. The task may finish and end its turn at once. If the next wait for
+        // this name were then inserted first, the `insert` below would overwrite that newer wait.
         let mut waits = lock(&self.0);
         let task = runtime
             .spawn(poll_fn(move |cx| lock(&polled).as_mut().map_or(Poll::Ready(()), |wait| wait.as_mut().poll(cx))));

@@ -1,8 +1,8 @@
 //! The async `NamedLockPool`, which lets tasks wait for a lock without occupying a connection each.
 //!
 //! This file has the public methods and the builder. `section.rs` starts a section, `hand_off.rs` ends it, and
-//! `guard.rs` wraps it in a guard. `connection_pool.rs` abstracts over bb8 and deadpool. The parent module's overview
-//! defines the terms that the blocking pool uses too.
+//! `guard.rs` wraps it in a guard. `connection_pool.rs` abstracts over bb8 and deadpool. The overview in
+//! `src/pool/mod.rs` defines *turn* and *hand-off*.
 //!
 //! Unlike a thread, a task can be cancelled at any `await`. If it is cancelled while it waits for the lock on the
 //! server, a background task may continue that wait for the next caller. This is called an *inherited wait*
