@@ -2,7 +2,10 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use diesel::{connection::SimpleConnection, r2d2::Pool};
+use diesel::{
+    connection::SimpleConnection,
+    r2d2::{Builder, Pool},
+};
 use diesel_named_lock::{
     NamedLock,
     quorum::{NodeState, Quorum, QuorumBuilder, QuorumError},
@@ -39,7 +42,12 @@ pub fn start_three() -> [Server; 3] {
 }
 
 pub fn pool_to(url: &str) -> Pool<Manager> {
-    Pool::builder().max_size(8).min_idle(Some(0)).connection_timeout(SOON).build_unchecked(Manager::new(url))
+    pool_builder().build_unchecked(Manager::new(url))
+}
+
+/// Returns a builder with the settings of [`pool_to`], for a test that changes some of them.
+pub fn pool_builder() -> Builder<Manager> {
+    Pool::builder().max_size(8).min_idle(Some(0)).connection_timeout(SOON)
 }
 
 /// The nodes `a`, `b` and `c`, to be built.

@@ -1,5 +1,6 @@
 //! Locks over a majority of three servers, of the product of `TEST_SERVER`.
 
+mod checkouts;
 mod clusters;
 mod costs;
 mod fixture;

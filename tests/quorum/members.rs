@@ -2,17 +2,25 @@
 
 use std::{thread, time::Duration};
 
+use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::quorum::{NodeState, QuorumError};
 use testkit::{
     clusters::{resume, stop},
+    interrupting::{ATTEMPTS, InterruptingProxy},
     proxy::Proxy,
-    world::{LONG_PATIENCE, SOON, fresh, id, wait_at_most, wait_until},
+    world::{LONG_PATIENCE, Manager, NEVER, PATIENCE, SOON, fresh, id, wait_at_most, wait_until},
 };
 
 use crate::fixture::*;
 
 /// On a busy machine, healthy nodes are not silent for two thirds of it.
 const LIMIT: Duration = Duration::from_secs(12);
+
+/// Opens the pool's first connection and sets its `wait_timeout` to [`LIMIT`]. A guard then checks that session three
+/// times per `LIMIT`, even if the lock's idle limit is much longer. Later connections keep the server's default.
+fn shorten_first_wait_timeout(pool: &Pool<Manager>) {
+    pool.get().unwrap().batch_execute(&format!("SET SESSION wait_timeout = {}", LIMIT.as_secs())).unwrap();
+}
 
 #[test]
 fn a_session_that_is_killed_is_noticed_and_one_of_three_costs_nothing() {
@@ -61,6 +69,27 @@ fn the_homes_session_is_watched_while_the_closure_uses_it() {
     });
     assert!(seen.unwrap(), "the loss was not noticed");
     assert_failed(&guard.release().expect_err("one of three"), "a", "lost before the end: connection ");
+    assert_free(servers(), &name);
+}
+
+/// While the closure uses a node's connection, a second connection checks that node. The node counts as unreachable for
+/// as long as those checks fail.
+#[test]
+fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_section() {
+    let ([_, b, c], proxy) = (urls(servers()), InterruptingProxy::to(servers()[0].tcp_url()));
+    let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("briefly_unreachable"));
+    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    shorten_first_wait_timeout(&pools[0]);
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
+    let watch = guard.watch();
+    let closure = guard.with_conn(|_| {
+        // A check fails after `ATTEMPTS` statements. One more statement shows that the next check has begun, and so
+        // that the guard has handled the failure.
+        proxy.interrupt(ATTEMPTS + 1, "IS_USED_LOCK(");
+        wait_until("the check after the failed one", || proxy.interrupted() > ATTEMPTS || watch.is_lost());
+    });
+    closure.unwrap();
+    guard.release().expect("the idle limit has not passed");
     assert_free(servers(), &name);
 }
 
@@ -128,6 +157,38 @@ fn a_node_that_was_down_at_first_is_acquired_later() {
     wait_at_most(LONG_PATIENCE, "the node to count", || guard.nodes() == NAMES);
     kill_9(&servers[1]);
     guard.release().expect("a and c");
+}
+
+#[test]
+fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection() {
+    let ([a, _, c], proxy) = (urls(servers()), Proxy::to(&servers()[1]));
+    let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("hung"));
+    let quorum = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
+    // The partition only affects this idle connection. The thread that checks it out hangs until the test ends.
+    drop(pools[1].get().unwrap());
+    proxy.partition();
+    let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    proxy.until_withheld();
+    wait_until("the node to count", || guard.nodes() == NAMES);
+    guard.release().expect("all three nodes hold the lock");
+    assert_free(servers(), &name);
+}
+
+/// A node that is acquired again counts as soon as a majority has confirmed the lock, without waiting for a check of
+/// its own session. Here, that check never happens, because the new session doesn't have the short `wait_timeout`.
+#[test]
+fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
+    let (pools, name) = (urls(servers()).map(pool_to), fresh("acquired_again"));
+    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    pools.iter().for_each(shorten_first_wait_timeout);
+    let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
+    let before = holders(servers(), &name);
+    kill_session(&servers()[1], before[1].unwrap());
+    wait_until("a new session to acquire the lock", || ![None, before[1]].contains(&holders(servers(), &name)[1]));
+    wait_until("the node to count again", || guard.nodes() == NAMES);
+    kill_session(&servers()[0], before[0].unwrap());
+    guard.release().expect("b and c are a majority");
+    assert_free(servers(), &name);
 }
 
 /// A lock that was lost is not made whole by nodes that are acquired again: another one may have had it.

@@ -5,15 +5,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use diesel::{connection::SimpleConnection, r2d2::Pool};
+use diesel::{
+    connection::{InstrumentationEvent, SimpleConnection},
+    prelude::*,
+    r2d2::Pool,
+};
 use diesel_named_lock::quorum::{NodeState, QuorumBuilder, QuorumError};
 use testkit::{
     clusters::{resume, stop},
+    interrupting::InterruptingProxy,
     proxy::Proxy,
-    world::{Manager, NEVER, PATIENCE, fresh, id, number, wait_until},
+    world::{Manager, NEVER, PATIENCE, fresh, id, number, panic_on_purpose, wait_until},
 };
 
-use crate::fixture::*;
+use crate::{checkouts::CheckoutLog, fixture::*};
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 
@@ -23,6 +28,10 @@ const REFUSING: &str = "root@127.0.0.1:1/test";
 /// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes
 /// less, also on a busy machine.
 const NOTICEABLE: Duration = Duration::from_secs(12);
+
+/// The response time limit of tests that wait for several probes, because it is also the pause between two probes. On a
+/// busy machine, healthy nodes may exceed this limit, so those tests retry a section that fails.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 #[test]
 fn one_node_that_refuses_connections_is_done_without() {
@@ -57,6 +66,43 @@ fn two_nodes_that_refuse_connections_are_no_majority_and_the_third_is_not_asked_
         ["b", "c"].iter().all(|node| matches!(state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1")))
     });
     assert_free(servers(), &name);
+}
+
+#[test]
+fn a_node_whose_probes_fail_stays_left_out_of_later_sections() {
+    let ([a, b, _], checkouts) = (urls(servers()), CheckoutLog::default());
+    let refusing = Manager::new(test_server::with_scheme(REFUSING));
+    let refusing = pool_builder().event_handler(Box::new(checkouts.clone())).build_unchecked(refusing);
+    let quorum = nodes_of(&[pool_to(a), pool_to(b), refusing]).answer_within(PROBE_PAUSE).build().unwrap();
+    wait_until("a section to succeed after two failed probes", || {
+        let failed_probes = checkouts.by_probes().len();
+        quorum.run(&unheld_lock(), |_| Outcome::Ok(())).is_ok() && failed_probes >= 2
+    });
+    let by_sections = checkouts.by_others().len();
+    assert!(by_sections <= 1, "{by_sections} sections waited for the node, but only the first one should");
+}
+
+#[test]
+fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
+    let ([a, b, _], proxy) = (urls(servers()), InterruptingProxy::to(servers()[2].tcp_url()));
+    let checkouts = CheckoutLog::default();
+    // If the pool tested its connections, each probe would spend its time waiting for a checkout.
+    let failing = pool_builder().test_on_check_out(false).event_handler(Box::new(checkouts.clone()));
+    let pools = [pool_to(a), pool_to(b), failing.build_unchecked(Manager::new(proxy.url()))];
+    let quorum = nodes_of(&pools).answer_within(PROBE_PAUSE).build().unwrap();
+    let only_connection = pools[2].get().unwrap();
+    // Every statement fails from now on, so the pool can't set up another connection, and the node is left out.
+    proxy.interrupt(u32::MAX, "");
+    wait_until("a section on the other nodes", || quorum.run(&unheld_lock(), |_| Outcome::Ok(())).is_ok());
+
+    drop(only_connection);
+    let earlier = checkouts.by_probes().len();
+    wait_until("three more probes", || checkouts.by_probes().len() >= earlier + 3);
+    // If a probing thread stalls, the quorum may start a second one, which pauses independently.
+    for pair in checkouts.by_probes().windows(2).filter(|pair| pair[0].thread.id() == pair[1].thread.id()) {
+        let gap = pair[1].ended - pair[0].ended;
+        assert!(gap >= PROBE_PAUSE, "two probes were only {gap:?} apart");
+    }
 }
 
 #[test]
@@ -304,4 +350,24 @@ fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses
     });
     b.resume();
     wait_until("the node to be used again", || run().is_ok());
+}
+
+/// Sections leave a node out while 32 threads hang on it. A thread that has already ended when its section stops
+/// waiting for it must not count towards that limit, because nothing would ever lower the count again.
+#[test]
+fn a_node_is_still_used_after_32_of_its_threads_have_panicked() {
+    /// A guard notices that a thread has ended after two thirds of this time.
+    const IDLE_LIMIT: Duration = Duration::from_secs(12);
+
+    let pools = urls(servers()).map(|url| pool_builder().max_size(40).build_unchecked(Manager::new(url)));
+    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let guards = [(); 32].map(|()| {
+        let mut guard = quorum.acquire(&unheld_lock().idle_limit(IDLE_LIMIT)).unwrap();
+        // The thread of node `a` runs this hook when it next checks its session.
+        guard.with_conn(|conn| conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic_on_purpose())).unwrap();
+        guard
+    });
+    wait_until("all guards to lose the node", || guards.iter().all(|guard| !guard.nodes().contains(&"a")));
+    drop(guards);
+    wait_until_all_are_used(&quorum);
 }
