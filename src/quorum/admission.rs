@@ -38,9 +38,11 @@ impl Capacity {
     /// once.
     pub(super) fn admit(self: &Arc<Self>, turn: Turn, timeout: Duration) -> Option<Arc<Admission>> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        for (kept, time) in [(self.spare, timeout.min(SPARE_AFTER)), (0, timeout.saturating_sub(SPARE_AFTER))] {
-            (free, _) =
-                self.freed.wait_timeout_while(free, time, |free| *free <= kept).unwrap_or_else(PoisonError::into_inner);
+        for (reserved, time) in [(self.spare, timeout.min(SPARE_AFTER)), (0, timeout.saturating_sub(SPARE_AFTER))] {
+            (free, _) = self
+                .freed
+                .wait_timeout_while(free, time, |free| *free <= reserved)
+                .unwrap_or_else(PoisonError::into_inner);
         }
         *free = free.checked_sub(1)?;
         Some(Arc::new(Admission { capacity: self.clone(), turn: Mutex::new(Some(turn)) }))
@@ -49,7 +51,7 @@ impl Capacity {
 
 impl Admission {
     /// The turn belongs to no thread from now on.
-    pub(super) fn detach(&self) {
+    pub(super) fn detach_turn(&self) {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(Turn::detach);
     }
 

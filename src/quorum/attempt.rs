@@ -9,18 +9,18 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    Nodes,
+    QuorumInner,
     admission::Admission,
     error::{NodeReport, NodeState, QuorumError},
-    links::Links,
-    members::Members,
-    message::{Common, Guard, Reply, Task},
+    mailboxes::Mailboxes,
+    member_tracker::MemberTracker,
+    message::{NodeGuard, Reply, Shared, Task},
     node::pool_is_full,
+    node_record::NodeRecord,
     node_set::NodeSet,
-    part::Part,
-    protocol::{Order, Protocol, Response, Step},
-    responses::Responses,
+    protocol::{Command, Protocol, Response, Step},
     same_server::find_same_server,
+    workers::Workers,
 };
 use crate::{
     driver::{connection::AnyConnection, status},
@@ -32,18 +32,18 @@ use crate::{
 };
 
 /// How long a release waits for more confirmations than it needs.
-const GRACE: Duration = Duration::from_millis(20);
+const RELEASE_GRACE: Duration = Duration::from_millis(20);
 
 pub(super) struct Attempt<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    nodes: Arc<Nodes<M>>,
-    common: Arc<Common<M>>,
-    links: Links<M>,
+    quorum: Arc<QuorumInner<M>>,
+    shared: Arc<Shared<M>>,
+    workers: Workers<M>,
     protocol: Protocol,
-    parts: Vec<Part>,
+    records: Vec<NodeRecord>,
     /// The closure is over.
     is_ending: bool,
     /// A transaction that the closure left open, on the connection of this node.
@@ -65,21 +65,22 @@ where
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
     pub(super) fn new(
-        nodes: Arc<Nodes<M>>,
+        quorum: Arc<QuorumInner<M>>,
         lock: NamedLock,
-        limit: IdleLimit,
+        idle_limit: IdleLimit,
         deadline: Deadline,
         admission: Weak<Admission>,
     ) -> Self {
-        let members = Arc::new(Members::new(nodes.rules));
-        let common = Arc::new(Common { responses: Responses::new(), members, lock, limit, deadline, admission });
-        let (protocol, parts) = (Protocol::new(nodes.rules), nodes.all.iter().map(|_| Part::new()).collect());
+        let members = Arc::new(MemberTracker::new(quorum.rules));
+        let shared = Arc::new(Shared { mailboxes: Mailboxes::new(), members, lock, idle_limit, deadline, admission });
+        let (protocol, records) =
+            (Protocol::new(quorum.rules), quorum.nodes.iter().map(|_| NodeRecord::new()).collect());
         Self {
-            links: Links::new(&nodes.all, common.clone()),
-            nodes,
-            common,
+            workers: Workers::new(&quorum.nodes, shared.clone()),
+            quorum,
+            shared,
             protocol,
-            parts,
+            records,
             is_ending: false,
             left_open: None,
         }
@@ -90,9 +91,9 @@ where
         let mut step = self.protocol.start();
         loop {
             step = match step {
-                Step::Send(order, nodes) => {
-                    let next = self.send(order, nodes);
-                    if order == Order::Connect {
+                Step::Send(command, nodes) => {
+                    let next = self.send(command, nodes);
+                    if command == Command::Connect {
                         self.refuse_same_server()?;
                         if waits_for_home && self.is_home_full() {
                             return Err(NotAcquired::HomeIsFull);
@@ -114,29 +115,29 @@ where
     /// The closure begins. The links of nodes that are not held try to acquire them, now and then.
     fn begin(&mut self) {
         let held = self.protocol.held();
-        self.common.members.begin(held);
-        for node in (self.all() - held).iter() {
-            self.links.start_probing(node);
+        self.shared.members.begin_section(held);
+        for node in (self.all_nodes() - held).iter() {
+            self.workers.spawn_if_missing(node);
         }
     }
 
-    fn all(&self) -> NodeSet {
-        NodeSet::first(self.parts.len())
+    fn all_nodes(&self) -> NodeSet {
+        NodeSet::first(self.records.len())
     }
 
     /// Releases the lock, and says whether it was held until then.
     pub(super) fn finish(&mut self) -> Result<(), QuorumError> {
         self.is_ending = true;
-        let members = self.common.members.end();
-        self.check_members();
-        for node in (self.all() - members).iter() {
+        let members = self.shared.members.end_section();
+        self.update_member_states();
+        for node in (self.all_nodes() - members).iter() {
             // Releases what the session may hold nevertheless.
-            self.links.dismiss(node);
+            self.workers.detach(node);
         }
         let mut step = self.protocol.finish(members, self.left_open.as_ref().map(|(node, _)| *node));
         let held = loop {
             step = match step {
-                Step::Send(order, nodes) => self.send(order, nodes),
+                Step::Send(command, nodes) => self.send(command, nodes),
                 Step::Ended(held) => break held,
                 Step::Pause | Step::Work | Step::TimedOut => unreachable!("the end of a section is a release"),
             }
@@ -149,13 +150,14 @@ where
     }
 
     /// Which nodes are members, and why others no longer are.
-    pub(super) fn check_members(&mut self) {
-        let members = self.members().present();
+    pub(super) fn update_member_states(&mut self) {
+        let members = self.members().current();
         for node in members.iter() {
-            self.parts[node].state = NodeState::Held;
+            self.records[node].state = NodeState::Held;
         }
         for node in (self.protocol.held() - members).iter() {
-            self.parts[node].state = NodeState::Failed(format!("lost before the end: {}", self.members().reason(node)));
+            self.records[node].state =
+                NodeState::Failed(format!("lost before the end: {}", self.members().loss_reason(node)));
         }
     }
 
@@ -164,30 +166,30 @@ where
     ///
     /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is
     /// old, the node is queried again before its connection is lent.
-    pub(super) fn lend(&mut self) -> Option<(usize, Box<Guard<M>>)> {
-        let mut known: NodeSet = self.all().iter().filter(|node| self.parts[*node].is_known()).collect();
-        while let Some(node) = self.home(known) {
-            let reads_server_info = !known.contains(node) && self.chosen() != Some(node);
-            let due = Some(Instant::now() + self.nodes.answer_within);
-            self.links.request(node, Task::Lend { reads_server_info }, due);
-            let reply = self.links.next(due).map(|(_, reply)| reply);
-            let (guard, found) = match reply.or_else(|| self.links.abandon(node)) {
-                Some(Reply::Lent(guard, found)) => (guard, found),
+    pub(super) fn lend(&mut self) -> Option<(usize, Box<NodeGuard<M>>)> {
+        let mut fresh: NodeSet = self.all_nodes().iter().filter(|node| self.records[*node].has_fresh_info()).collect();
+        while let Some(node) = self.home(fresh) {
+            let reads_server_info = !fresh.contains(node) && self.preferred_home() != Some(node);
+            let due = Some(Instant::now() + self.quorum.answer_within);
+            self.workers.request(node, Task::Lend { reads_server_info }, due);
+            let reply = self.workers.next_reply(due).map(|(_, reply)| reply);
+            let (guard, server_info) = match reply.or_else(|| self.workers.stop_waiting_for(node)) {
+                Some(Reply::Lent(guard, server_info)) => (guard, server_info),
                 other => {
                     let reason = match other {
                         Some(Reply::Failed(NodeState::Failed(reason))) => reason,
                         _ => "no response in time".to_owned(),
                     };
-                    self.common.members.lose_node(node, reason);
+                    self.shared.members.remove_node(node, reason);
                     // Perhaps it is back before the end. Its thread is not, if a hook of the application has panicked.
-                    self.links.cut(node);
-                    self.links.start_probing(node);
+                    self.workers.stop(node);
+                    self.workers.spawn_if_missing(node);
                     continue;
                 }
             };
-            known.insert(node);
-            self.parts[node].learn(found);
-            if self.home(known) == Some(node) {
+            fresh.insert(node);
+            self.records[node].update_server_info(server_info);
+            if self.home(fresh) == Some(node) {
                 return Some((node, guard));
             }
             self.take_back(node, guard, false);
@@ -195,150 +197,153 @@ where
         None
     }
 
-    pub(super) fn take_back(&mut self, node: usize, mut guard: Box<Guard<M>>, has_panicked: bool) {
+    pub(super) fn take_back(&mut self, node: usize, mut guard: Box<NodeGuard<M>>, has_panicked: bool) {
         match guard.transaction_left_open() {
             Some(error) => self.left_open = Some((node, error)),
-            None => self.left_open = self.left_open.take().filter(|(of, _)| *of != node),
+            None => self.left_open = self.left_open.take().filter(|(open_on, _)| *open_on != node),
         }
         if has_panicked {
             // Who knows what the closure has left there.
             status::mark_broken(&mut **guard);
         }
-        self.links.give_back(node, guard);
+        self.workers.give_back(node, guard);
     }
 
     pub(super) fn name(&self) -> &LockName {
-        self.common.name()
+        self.shared.name()
     }
 
     pub(super) fn lost(&self) -> QuorumError {
-        QuorumError::Lost { name: self.name().clone(), required: self.nodes.required(), nodes: self.reports() }
+        QuorumError::Lost { name: self.name().clone(), required: self.quorum.required_name(), nodes: self.reports() }
     }
 
     pub(super) fn no_majority(&self) -> QuorumError {
-        self.nodes.no_majority(self.name(), self.common.deadline, self.reports())
+        self.quorum.no_majority(self.name(), self.shared.deadline, self.reports())
     }
 
     pub(super) fn node_name(&self, node: usize) -> String {
-        self.nodes.all[node].name.clone()
+        self.quorum.nodes[node].name.clone()
     }
 
     /// Whether a node that would be the home, or might be, had no free connection.
     fn is_home_full(&self) -> bool {
-        let is_full = |part: &Part| part.state == pool_is_full();
-        let may_be_home = |part: &&Part| is_full(part) || part.found.as_ref().is_some_and(|found| !found.is_read_only);
-        self.nodes
+        let is_full = |record: &NodeRecord| record.state == pool_is_full();
+        let may_be_home = |record: &&NodeRecord| {
+            is_full(record) || record.server_info.as_ref().is_some_and(|info| !info.is_read_only)
+        };
+        self.quorum
             .home
-            .map(|home| &self.parts[home])
-            .or_else(|| self.parts.iter().find(may_be_home))
+            .map(|home| &self.records[home])
+            .or_else(|| self.records.iter().find(may_be_home))
             .is_some_and(is_full)
     }
 
-    pub(super) fn members(&self) -> &Arc<Members> {
-        &self.common.members
+    pub(super) fn members(&self) -> &Arc<MemberTracker> {
+        &self.shared.members
     }
 
     /// The names of the nodes that hold the lock.
     pub(super) fn member_names(&self) -> Vec<&str> {
-        self.members().present().iter().map(|node| self.nodes.all[node].name.as_str()).collect()
+        self.members().current().iter().map(|node| self.quorum.nodes[node].name.as_str()).collect()
     }
 
     /// The node whose connection the closure gets: the one that was chosen, or else the first on which it can write. If
     /// that is none of the nodes that are `known`, one that may be.
-    fn home(&self, known: NodeSet) -> Option<usize> {
-        let present = self.members().present();
-        let can_write = |node: &usize| self.parts[*node].found.as_ref().is_some_and(|found| !found.is_read_only);
-        let writable = present.iter().find(can_write);
-        let home = self.chosen().or(writable).or((present - known).lowest()).or(present.lowest());
-        home.filter(|_| self.nodes.rules.is_enough(present))
+    fn home(&self, fresh: NodeSet) -> Option<usize> {
+        let current = self.members().current();
+        let can_write = |node: &usize| self.records[*node].server_info.as_ref().is_some_and(|info| !info.is_read_only);
+        let writable = current.iter().find(can_write);
+        let home = self.preferred_home().or(writable).or((current - fresh).lowest()).or(current.lowest());
+        home.filter(|_| self.quorum.rules.is_enough(current))
     }
 
     /// The node on which the closure has left a transaction open, or else the one that the caller chose.
-    fn chosen(&self) -> Option<usize> {
-        let present = self.members().present();
+    fn preferred_home(&self) -> Option<usize> {
+        let current = self.members().current();
         let open = self.left_open.as_ref().map(|(node, _)| *node);
-        [open, self.nodes.home].into_iter().flatten().find(|node| present.contains(*node))
+        [open, self.quorum.home].into_iter().flatten().find(|node| current.contains(*node))
     }
 
     /// After a timeout: what each node says about the lock.
     pub(super) fn describe(&mut self) -> Vec<NodeReport> {
-        let due = Instant::now() + self.nodes.answer_within;
-        for node in self.all().iter() {
-            if self.parts[node].found.is_some() && self.links.is_linked(node) {
-                self.links.request(node, Task::Describe, Some(due));
+        let due = Instant::now() + self.quorum.answer_within;
+        for node in self.all_nodes().iter() {
+            if self.records[node].server_info.is_some() && self.workers.has_worker(node) {
+                self.workers.request(node, Task::Describe, Some(due));
                 // Until it says otherwise.
-                self.parts[node].state = NodeState::Silent;
+                self.records[node].state = NodeState::Silent;
             }
         }
-        while let Some((node, reply)) = self.links.next_due() {
+        while let Some((node, reply)) = self.workers.next_reply_in_time() {
             if let Reply::Described(state) | Reply::Failed(state) = reply {
-                self.parts[node].state = state;
+                self.records[node].state = state;
             }
         }
         self.reports()
     }
 
     fn reports(&self) -> Vec<NodeReport> {
-        let parts = self.nodes.all.iter().zip(&self.parts);
-        parts.map(|(node, part)| NodeReport { node: node.name.clone(), state: part.state.clone() }).collect()
+        let records = self.quorum.nodes.iter().zip(&self.records);
+        records.map(|(node, record)| NodeReport { node: node.name.clone(), state: record.state.clone() }).collect()
     }
 
     fn refuse_same_server(&self) -> Result<(), NotAcquired> {
-        let runs: Vec<_> = self.parts.iter().map(|part| part.found.as_ref().map(|found| &found.run)).collect();
-        find_same_server(&self.nodes.all, &runs).map_or(Ok(()), |nodes| Err(NotAcquired::SameServer(nodes)))
+        let incarnations: Vec<_> =
+            self.records.iter().map(|record| record.server_info.as_ref().map(|info| &info.incarnation)).collect();
+        find_same_server(&self.quorum.nodes, &incarnations).map_or(Ok(()), |nodes| Err(NotAcquired::SameServer(nodes)))
     }
 
     /// Sends the order to the nodes at once, and collects responses until the protocol has its next step.
-    fn send(&mut self, order: Order, nodes: NodeSet) -> Step {
+    fn send(&mut self, command: Command, nodes: NodeSet) -> Step {
         let now = Instant::now();
-        let limit = match order {
+        let due = match command {
             // Also after the deadline, a node has its response time limit.
-            Order::Wait => {
-                let waits_until = self.common.deadline.instant().map(|deadline| deadline.max(now));
-                waits_until.and_then(|until| until.checked_add(self.nodes.answer_within))
+            Command::Wait => {
+                let waits_until = self.shared.deadline.instant().map(|deadline| deadline.max(now));
+                waits_until.and_then(|until| until.checked_add(self.quorum.answer_within))
             }
-            _ => Some(now + self.nodes.answer_within),
+            _ => Some(now + self.quorum.answer_within),
         };
         let mut step = None;
         for node in nodes.iter() {
-            if order == Order::Connect
-                && let Err(state) = self.links.connect(node)
+            if command == Command::Connect
+                && let Err(state) = self.workers.spawn_if_usable(node)
             {
-                self.parts[node].state = state;
-                step = self.protocol.hear(node, Response::Out);
+                self.records[node].state = state;
+                step = self.protocol.on_response(node, Response::Failed);
                 continue;
             }
-            self.links.request(node, Task::Execute(order), limit);
+            self.workers.request(node, Task::Execute(command), due);
         }
         match step {
             Some(step) => step,
-            None => self.hear(order),
+            None => self.collect_replies(command),
         }
     }
 
-    fn hear(&mut self, order: Order) -> Step {
-        let mut hurries = order == Order::Release;
+    fn collect_replies(&mut self, command: Command) -> Step {
+        let mut uses_grace_period = command == Command::Release;
         loop {
-            let look = match order {
-                Order::Wait => Some(Instant::now() + self.nodes.answer_within),
-                _ => hurries.then(|| Instant::now() + GRACE),
+            let wake_at = match command {
+                Command::Wait => Some(Instant::now() + self.quorum.answer_within),
+                _ => uses_grace_period.then(|| Instant::now() + RELEASE_GRACE),
             };
-            let until = [self.links.due(), look].into_iter().flatten().min();
-            let step = match self.links.next(until) {
+            let until = [self.workers.earliest_due(), wake_at].into_iter().flatten().min();
+            let step = match self.workers.next_reply(until) {
                 Some((node, reply)) => {
-                    hurries = order == Order::Release;
-                    self.note(node, reply)
+                    uses_grace_period = command == Command::Release;
+                    self.handle_reply(node, reply)
                 }
-                None if !self.links.late().is_empty() => self.give_up(self.links.late()),
+                None if !self.workers.overdue().is_empty() => self.time_out(self.workers.overdue()),
                 // A connection that waits for the lock can't be told from one whose server is silent, but by other
                 // connections.
-                None if order == Order::Wait => {
+                None if command == Command::Wait => {
                     let pending = self.protocol.pending().iter();
-                    self.give_up(pending.filter(|node| !self.nodes.all[*node].seems_alive()).collect())
+                    self.time_out(pending.filter(|node| !self.quorum.nodes[*node].seems_alive()).collect())
                 }
                 None => {
-                    hurries = false;
-                    self.protocol.hurry()
+                    uses_grace_period = false;
+                    self.protocol.skip_unneeded_responses()
                 }
             };
             if let Some(step) = step {
@@ -347,48 +352,48 @@ where
         }
     }
 
-    fn note(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
-        let part = &mut self.parts[node];
+    fn handle_reply(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
+        let record = &mut self.records[node];
         let response = match reply {
-            Reply::Connected(found) => {
-                part.learn(Some(found));
+            Reply::Connected(server_info) => {
+                record.update_server_info(Some(server_info));
                 Response::Done
             }
             Reply::Granted => {
-                part.state = NodeState::Held;
-                self.common.members.grant(node);
+                record.state = NodeState::Held;
+                self.shared.members.record_initial_grant(node);
                 Response::Done
             }
             Reply::Busy => {
-                part.state = NodeState::Busy;
+                record.state = NodeState::Busy;
                 Response::Busy
             }
             Reply::Released { left_open } => {
                 // A connection that is marked broken only looked as if a transaction were open.
-                self.left_open = self.left_open.take().filter(|(of, _)| left_open || *of != node);
-                part.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
+                self.left_open = self.left_open.take().filter(|(open_on, _)| left_open || *open_on != node);
+                record.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Response::Done
             }
             Reply::Failed(state) => {
-                part.state = state;
-                self.links.cut(node);
-                Response::Out
+                record.state = state;
+                self.workers.stop(node);
+                Response::Failed
             }
             Reply::Lent(..) | Reply::Described(_) => unreachable!("no order was to do that"),
         };
-        self.protocol.hear(node, response)
+        self.protocol.on_response(node, response)
     }
 
     /// These nodes are out, unless their responses have come at the last moment.
-    fn give_up(&mut self, nodes: NodeSet) -> Option<Step> {
+    fn time_out(&mut self, nodes: NodeSet) -> Option<Step> {
         let mut step = None;
         for node in nodes.iter() {
-            step = match self.links.abandon(node) {
-                Some(reply) => self.note(node, reply),
+            step = match self.workers.stop_waiting_for(node) {
+                Some(reply) => self.handle_reply(node, reply),
                 None => {
-                    self.nodes.all[node].mark_down(&NodeState::Silent);
-                    self.parts[node].state = NodeState::Silent;
-                    self.protocol.hear(node, Response::Out)
+                    self.quorum.nodes[node].mark_down(&NodeState::Silent);
+                    self.records[node].state = NodeState::Silent;
+                    self.protocol.on_response(node, Response::Failed)
                 }
             };
         }

@@ -4,7 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use diesel::r2d2::{ManageConnection, Pool, PooledConnection};
 
-use super::{Nodes, Quorum, admission::Capacity, error::InvalidQuorum, node::Node, node_set::NodeSet, protocol::Rules};
+use super::{
+    Quorum, QuorumInner, admission::Capacity, error::InvalidQuorum, node::Node, node_set::NodeSet, protocol::Rules,
+};
 use crate::{driver::connection::AnyConnection, queue::line::Queue};
 
 /// The nodes of a [`Quorum`], and its options.
@@ -90,14 +92,14 @@ where
         let home = match self.home {
             Some(home) => match self.nodes.iter().position(|(name, _)| *name == home) {
                 None => return Err(InvalidQuorum::UnknownHome(home)),
-                found => found,
+                index => index,
             },
             None => None,
         };
         let rules = Rules::new(self.nodes.len(), home.filter(|_| self.is_required));
         let capacity = Capacity::new(self.nodes.iter().map(|(_, pool)| pool.max_size()).collect(), rules.majority);
         let (within, nodes) = (self.answer_within, self.nodes.into_iter());
-        let all = nodes.map(|(name, pool)| Arc::new(Node::new(name, pool, within))).collect();
-        Ok(Quorum(Arc::new(Nodes { all, rules, home, answer_within: within, queue: Queue::new(), capacity })))
+        let nodes = nodes.map(|(name, pool)| Arc::new(Node::new(name, pool, within))).collect();
+        Ok(Quorum(Arc::new(QuorumInner { nodes, rules, home, answer_within: within, queue: Queue::new(), capacity })))
     }
 }

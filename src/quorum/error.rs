@@ -31,7 +31,7 @@ pub enum QuorumError {
     /// The lock was not free in time. The closure has not run, and nothing is held.
     #[error(
         "named lock `{name}` was not free on enough of its nodes within {waited:.3?}{}: try again later or wait longer",
-        unless_in_queue(.nodes)
+        format_reports_or_queue(.nodes)
     )]
     #[non_exhaustive]
     Timeout {
@@ -47,8 +47,8 @@ pub enum QuorumError {
     /// Not enough nodes could be used until the deadline. The closure has not run, and nothing is held.
     #[error(
         "named lock `{name}` needs {needed} nodes{}, and could not use them within {waited:.3?}{}: repair them, or wait longer",
-        among(.required),
-        of(.nodes)
+        format_required(.required),
+        format_reports(.nodes)
     )]
     #[non_exhaustive]
     NoMajority {
@@ -72,8 +72,8 @@ pub enum QuorumError {
     #[error(
         "named lock `{name}` was not held to the end on enough of its nodes{}{}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again",
-        among(.required),
-        of(.nodes)
+        format_required(.required),
+        format_reports(.nodes)
     )]
     #[non_exhaustive]
     Lost {
@@ -169,21 +169,21 @@ impl fmt::Display for NodeReport {
     }
 }
 
-fn among(required: &Option<String>) -> String {
+fn format_required(required: &Option<String>) -> String {
     required.as_ref().map_or_else(String::new, |node| format!(", `{node}` among them"))
 }
 
 /// Without nodes, the time was up in the queue of this process.
-fn unless_in_queue(nodes: &[NodeReport]) -> String {
-    if nodes.is_empty() { " behind other threads of this process".to_owned() } else { of(nodes) }
+fn format_reports_or_queue(nodes: &[NodeReport]) -> String {
+    if nodes.is_empty() { " behind other threads of this process".to_owned() } else { format_reports(nodes) }
 }
 
-fn of(nodes: &[NodeReport]) -> String {
+fn format_reports(nodes: &[NodeReport]) -> String {
     nodes.iter().map(|node| format!("; {node}")).collect()
 }
 
 /// Why a node failed. What else the error says is not true of the whole.
-pub(super) fn reason(error: &NamedLockError) -> String {
+pub(super) fn failure_reason(error: &NamedLockError) -> String {
     match error {
         NamedLockError::Lost { connection_id, source: Some(source), .. } => {
             format!("connection {connection_id} did not confirm: {source}")

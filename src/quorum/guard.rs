@@ -6,7 +6,9 @@ use diesel::r2d2::{ManageConnection, PooledConnection};
 use log::warn;
 use scopeguard::ScopeGuard;
 
-use super::{admission::Admission, attempt::Attempt, error::QuorumError, members::Members, message::Guard};
+use super::{
+    admission::Admission, attempt::Attempt, error::QuorumError, member_tracker::MemberTracker, message::NodeGuard,
+};
 use crate::{driver::connection::AnyConnection, name::LockName, section::log_line::TARGET};
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
@@ -40,8 +42,8 @@ where
     }
 
     /// The turn belongs to no thread from now on.
-    pub(super) fn detach(&self) {
-        self.admission.iter().for_each(|admission| admission.detach());
+    pub(super) fn detach_turn(&self) {
+        self.admission.iter().for_each(|admission| admission.detach_turn());
     }
 
     /// Runs `work` on the connection of the home, whose session is one of those that hold the lock.
@@ -79,9 +81,9 @@ where
     }
 
     /// `None`: the lock is lost.
-    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut Guard<M>) -> T) -> Option<T> {
+    fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
-            self.attempt.check_members();
+            self.attempt.update_member_states();
             return None;
         };
         let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);
@@ -98,7 +100,7 @@ where
     where
         E: From<QuorumError>,
     {
-        let work = |_: &str, guard: &mut Guard<M>| {
+        let work = |_: &str, guard: &mut NodeGuard<M>| {
             let result = work(guard);
             guard.active_mut().note_result(&result);
             result
@@ -165,7 +167,7 @@ where
     fn finish(&mut self) -> Result<(), QuorumError> {
         let admission = self.admission.take();
         let released = self.attempt.finish();
-        self.attempt.members().close();
+        self.attempt.members().mark_released();
         drop(admission);
         released
     }
@@ -174,7 +176,7 @@ where
 /// A handle that says whether the lock of a [`QuorumGuard`] is lost. Cheap to clone. Once the guard is released or
 /// dropped, its lock counts as lost.
 #[derive(Clone)]
-pub struct QuorumWatch(Arc<Members>);
+pub struct QuorumWatch(Arc<MemberTracker>);
 
 impl QuorumWatch {
     /// Returns whether the lock is known to be lost: see [`QuorumGuard::is_lost`].
@@ -185,7 +187,7 @@ impl QuorumWatch {
 
     /// Waits for at most `timeout` until the lock is known to be lost. Returns whether it is.
     pub fn lost(&self, timeout: Duration) -> bool {
-        self.0.lost(timeout)
+        self.0.wait_until_lost(timeout)
     }
 }
 

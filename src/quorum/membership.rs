@@ -18,9 +18,9 @@ pub struct Membership<T> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Candidate<T> {
     node: usize,
-    granted: T,
+    granted_at: T,
     /// The members that have responded since.
-    confirmed: NodeSet,
+    confirmed_by: NodeSet,
 }
 
 impl<T: PartialOrd> Membership<T> {
@@ -33,33 +33,33 @@ impl<T: PartialOrd> Membership<T> {
     }
 
     /// Whether the node is a member, or may become one.
-    pub fn has(&self, node: usize) -> bool {
+    pub fn is_member_or_candidate(&self, node: usize) -> bool {
         self.members.contains(node) || self.candidates.iter().any(|candidate| candidate.node == node)
     }
 
     /// The session of this node holds the lock no more, or is silent.
-    pub fn lose(&mut self, node: usize) {
+    pub fn remove(&mut self, node: usize) {
         self.members.remove(node);
         self.candidates.retain(|candidate| candidate.node != node);
     }
 
     /// Another session of this node has the lock since some time before `now`.
-    pub fn acquire(&mut self, node: usize, now: T) {
-        self.lose(node);
-        self.candidates.push(Candidate { node, granted: now, confirmed: NodeSet::default() });
+    pub fn add_candidate(&mut self, node: usize, now: T) {
+        self.remove(node);
+        self.candidates.push(Candidate { node, granted_at: now, confirmed_by: NodeSet::default() });
     }
 
     /// The session of this node has responded that it holds the lock, to a query that was sent at `sent`.
-    pub fn hear(&mut self, node: usize, sent: &T) {
+    pub fn record_confirmation(&mut self, node: usize, sent_at: &T) {
         if !self.members.contains(node) {
             return;
         }
         let (rules, members) = (self.rules, &mut self.members);
         self.candidates.retain_mut(|candidate| {
-            if *sent > candidate.granted {
-                candidate.confirmed.insert(node);
+            if *sent_at > candidate.granted_at {
+                candidate.confirmed_by.insert(node);
             }
-            let is_proven = rules.is_enough(candidate.confirmed & *members);
+            let is_proven = rules.is_enough(candidate.confirmed_by & *members);
             if is_proven {
                 members.insert(candidate.node);
             }

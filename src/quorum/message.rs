@@ -8,7 +8,8 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    admission::Admission, error::NodeState, members::Members, protocol::Order, responses::Responses, sql::ServerInfo,
+    admission::Admission, error::NodeState, mailboxes::Mailboxes, member_tracker::MemberTracker, protocol::Command,
+    sql::ServerInfo,
 };
 use crate::{
     driver::connection::AnyConnection,
@@ -19,7 +20,7 @@ use crate::{
     time::Deadline,
 };
 
-pub(super) type Guard<M> = NamedLockGuard<PooledConnection<M>>;
+pub(super) type NodeGuard<M> = NamedLockGuard<PooledConnection<M>>;
 
 /// What the thread is to do.
 pub(super) enum Task<M>
@@ -27,13 +28,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    Execute(Order),
+    Execute(Command),
     /// Hand over the guard, for the closure, and report its server if `reads_server_info` is set.
     Lend {
         reads_server_info: bool,
     },
     /// The only one without a response.
-    TakeBack(Box<Guard<M>>),
+    TakeBack(Box<NodeGuard<M>>),
     /// Say who holds the lock.
     Describe,
 }
@@ -51,29 +52,29 @@ where
     Released {
         left_open: bool,
     },
-    Lent(Box<Guard<M>>, Option<ServerInfo>),
+    Lent(Box<NodeGuard<M>>, Option<ServerInfo>),
     Described(NodeState),
     Failed(NodeState),
 }
 
 /// How many times within its idle limit a session must confirm that it holds the lock.
-const QUERIES_PER_LIMIT: u32 = 3;
+const CHECKS_PER_IDLE_LIMIT: u32 = 3;
 
 /// What all links of a section share.
-pub(super) struct Common<M>
+pub(super) struct Shared<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    pub(super) responses: Responses<Reply<M>>,
-    pub(super) members: Arc<Members>,
+    pub(super) mailboxes: Mailboxes<Reply<M>>,
+    pub(super) members: Arc<MemberTracker>,
     pub(super) lock: NamedLock,
-    pub(super) limit: IdleLimit,
+    pub(super) idle_limit: IdleLimit,
     pub(super) deadline: Deadline,
     pub(super) admission: Weak<Admission>,
 }
 
-impl<M> Common<M>
+impl<M> Shared<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
@@ -84,8 +85,8 @@ where
 
     /// How often a session is queried, so that it is not idle for too long: it may have shorter timeouts than the
     /// limit.
-    pub(super) fn interval(&self, timeouts: Option<Timeouts>) -> Duration {
-        let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.limit.seconds());
-        Duration::from_secs(limit) / QUERIES_PER_LIMIT
+    pub(super) fn check_interval(&self, timeouts: Option<Timeouts>) -> Duration {
+        let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.idle_limit.seconds());
+        Duration::from_secs(limit) / CHECKS_PER_IDLE_LIMIT
     }
 }

@@ -5,19 +5,19 @@ mod attempt;
 mod builder;
 mod error;
 mod guard;
-mod link;
-mod links;
-mod members;
+mod mailboxes;
+mod member_tracker;
 mod membership;
 mod message;
 mod node;
+mod node_record;
 mod node_set;
-mod part;
 mod protocol;
-mod responses;
 mod same_server;
 mod sql;
 mod worker;
+mod worker_handle;
+mod workers;
 
 use std::{
     convert::Infallible,
@@ -149,11 +149,11 @@ type Turn = line::Turn<LockName, Infallible>;
 /// * It is blocking: each section has a thread for each node. In an async service, run it in `spawn_blocking`.
 /// * It is for some locks at a time, not for hundreds, and for nodes in three places rather than two: if the place with
 ///   two is lost, so is the majority.
-pub struct Quorum<M: ManageConnection>(Arc<Nodes<M>>);
+pub struct Quorum<M: ManageConnection>(Arc<QuorumInner<M>>);
 
-struct Nodes<M: ManageConnection> {
+struct QuorumInner<M: ManageConnection> {
     /// In the order of their names.
-    all: Vec<Arc<Node<M>>>,
+    nodes: Vec<Arc<Node<M>>>,
     rules: Rules,
     home: Option<usize>,
     answer_within: Duration,
@@ -162,14 +162,14 @@ struct Nodes<M: ManageConnection> {
     capacity: Arc<Capacity>,
 }
 
-impl<M: ManageConnection> Nodes<M> {
+impl<M: ManageConnection> QuorumInner<M> {
     /// The name of the node that must be held.
-    fn required(&self) -> Option<String> {
-        self.rules.required.map(|node| self.all[node].name.clone())
+    fn required_name(&self) -> Option<String> {
+        self.rules.required.map(|node| self.nodes[node].name.clone())
     }
 
     fn no_majority(&self, name: &LockName, deadline: Deadline, nodes: Vec<NodeReport>) -> QuorumError {
-        let (needed, required) = (self.rules.majority, self.required());
+        let (needed, required) = (self.rules.majority, self.required_name());
         QuorumError::NoMajority { name: name.clone(), needed, required, waited: deadline.elapsed(), nodes }
     }
 }
@@ -208,7 +208,7 @@ where
         E: From<QuorumError>,
         F: FnOnce(&mut PooledConnection<M>) -> Result<T, E>,
     {
-        let guard = self.enter(lock).map_err(|error| error.explained(lock))?;
+        let guard = self.enter(lock).map_err(|error| error.into_error(lock))?;
         guard.run(work)
     }
 
@@ -229,7 +229,7 @@ where
         match self.enter(&lock) {
             Ok(guard) => guard.run(work).map(Some),
             Err(NotEntered::TimedOut { .. }) => Ok(None),
-            Err(error) => Err(error.explained(&lock).into()),
+            Err(error) => Err(error.into_error(&lock).into()),
         }
     }
 
@@ -243,31 +243,32 @@ where
     ///
     /// Returns any [`QuorumError`] for which [`work_ran`](QuorumError::work_ran) is `false`. Nothing is held.
     pub fn acquire(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, QuorumError> {
-        let guard = self.enter(lock).map_err(|error| error.explained(lock))?;
-        guard.detach();
+        let guard = self.enter(lock).map_err(|error| error.into_error(lock))?;
+        guard.detach_turn();
         Ok(guard)
     }
 
     fn enter(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, NotEntered<M>> {
-        let nodes = &self.0;
+        let quorum = &self.0;
         let [name] = lock.names() else { return Err(InvalidQuorum::UnsupportedLock(lock.names()[0].clone()).into()) };
         if lock.slots().is_some() || lock.reentrant {
             return Err(InvalidQuorum::UnsupportedLock(name.clone()).into());
         }
         let deadline = lock.request().map_err(QuorumError::from)?.deadline;
-        let limit = lock.idle_limit.unwrap_or(Self::DEFAULT_IDLE_LIMIT);
-        let limit = IdleLimit::new(limit).map_err(NamedLockError::from)?;
+        let idle_limit = lock.idle_limit.unwrap_or(Self::DEFAULT_IDLE_LIMIT);
+        let idle_limit = IdleLimit::new(idle_limit).map_err(NamedLockError::from)?;
         // The limit is for all statements of its connections, and not for one section only.
         let mut lock = lock.clone();
         lock.idle_limit = None;
         let admission = self.admit(name, deadline)?;
         let admitted = Instant::now();
         // Back off between attempts, since a failed one still puts load on every server.
-        let mut backoff = Backoff::new(nodes.answer_within);
+        let mut backoff = Backoff::new(quorum.answer_within);
         loop {
-            let mut attempt = Attempt::new(nodes.clone(), lock.clone(), limit, deadline, Arc::downgrade(&admission));
+            let mut attempt =
+                Attempt::new(quorum.clone(), lock.clone(), idle_limit, deadline, Arc::downgrade(&admission));
             // A pool that stays full may be full of calls that hang on a dead server. Then the other nodes have to do.
-            let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < limit.seconds();
+            let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < idle_limit.seconds();
             match attempt.acquire(waits_for_home) {
                 Ok(()) => return Ok(QuorumGuard::new(attempt, admission)),
                 Err(NotAcquired::TimedOut) => {
@@ -290,7 +291,7 @@ where
         let timeout = deadline.at_most(Duration::MAX).max(self.0.answer_within);
         self.0.capacity.admit(turn, timeout).ok_or_else(|| {
             let full = |node: &Arc<Node<M>>| NodeReport { node: node.name.clone(), state: node::pool_is_full() };
-            self.0.no_majority(name, deadline, self.0.all.iter().map(full).collect()).into()
+            self.0.no_majority(name, deadline, self.0.nodes.iter().map(full).collect()).into()
         })
     }
 
@@ -337,7 +338,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
-    fn explained(self, lock: &NamedLock) -> QuorumError {
+    fn into_error(self, lock: &NamedLock) -> QuorumError {
         match self {
             Self::TimedOut { attempt, deadline } => {
                 let waited = deadline.elapsed();
@@ -357,7 +358,7 @@ impl<M: ManageConnection> Clone for Quorum<M> {
 
 impl<M: ManageConnection> fmt::Debug for Quorum<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.0.all.iter().map(|node| node.name.as_str()).collect();
+        let names: Vec<&str> = self.0.nodes.iter().map(|node| node.name.as_str()).collect();
         f.debug_struct("Quorum").field("nodes", &names).finish_non_exhaustive()
     }
 }

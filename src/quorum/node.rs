@@ -31,10 +31,10 @@ use crate::{
 };
 
 /// If so many threads still wait for a server although nobody waits for them, no section uses it.
-const MAX_ABANDONED: usize = 32;
+const MAX_DETACHED_WORKERS: usize = 32;
 /// A probe that has no response after this many times the response time limit is followed by another one, on another
 /// connection.
-const NEXT_PROBE: u32 = 3;
+const PROBE_TIMEOUT_FACTOR: u32 = 3;
 
 pub(super) fn pool_is_full() -> NodeState {
     NodeState::Failed("no connection of its pool was free; make the pool larger".into())
@@ -45,7 +45,7 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) pool: Pool<M>,
     pub(super) answer_within: Duration,
     /// Where the pool has led from the first connection on.
-    place: OnceLock<ServerId>,
+    server_id: OnceLock<ServerId>,
     lacks_innodb: AtomicBool,
     health: Mutex<Health>,
 }
@@ -57,11 +57,11 @@ struct Health {
     /// The check of any section's home has timed out, and the server has not responded since.
     is_unresponsive: bool,
     /// Threads whose responses nobody awaits any more.
-    abandoned: usize,
+    detached_workers: usize,
     /// Threads that probe it.
-    probes: u32,
+    running_probes: u32,
     /// When the last of them began, if it is still at it.
-    probed: Option<Instant>,
+    probe_started_at: Option<Instant>,
 }
 
 impl<M> Node<M>
@@ -70,22 +70,29 @@ where
     PooledConnection<M>: AnyConnection,
 {
     pub(super) fn new(name: String, pool: Pool<M>, answer_within: Duration) -> Self {
-        Self { name, pool, answer_within, place: OnceLock::new(), lacks_innodb: false.into(), health: Mutex::default() }
+        Self {
+            name,
+            pool,
+            answer_within,
+            server_id: OnceLock::new(),
+            lacks_innodb: false.into(),
+            health: Mutex::default(),
+        }
     }
 
     /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a
     /// second one if the first hangs.
-    pub(super) fn check_up(self: &Arc<Self>) -> Result<(), NodeState> {
+    pub(super) fn check_usable(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
-        let (down, abandoned) = (health.down.clone(), health.abandoned);
+        let (down, detached_workers) = (health.down.clone(), health.detached_workers);
         drop(health);
         match down {
             Some(why) => {
-                self.probe();
+                self.start_probe();
                 Err(why)
             }
-            None if abandoned < MAX_ABANDONED => Ok(()),
-            None => Err(NodeState::Failed(format!("{abandoned} earlier requests still hang"))),
+            None if detached_workers < MAX_DETACHED_WORKERS => Ok(()),
+            None => Err(NodeState::Failed(format!("{detached_workers} earlier requests still hang"))),
         }
     }
 
@@ -101,21 +108,21 @@ where
     }
 
     /// Returns where the pool has led before, if that is elsewhere.
-    pub(super) fn moved_from(&self, place: &ServerId) -> Option<&ServerId> {
-        Some(self.place.get_or_init(|| place.clone())).filter(|known| *known != place)
+    pub(super) fn previous_server(&self, server_id: &ServerId) -> Option<&ServerId> {
+        Some(self.server_id.get_or_init(|| server_id.clone())).filter(|known| *known != server_id)
     }
 
     /// Whether the pool has no connection to give because all are in use. That says nothing about the server.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(super) fn is_pool_exhausted(&self) -> bool {
         let state = self.pool.state();
         state.idle_connections == 0 && state.connections >= self.pool.max_size()
     }
 
     /// Whether the pool is exhausted, and nothing suggests that its connections hang.
     pub(super) fn is_only_busy(&self) -> bool {
-        let (is_exhausted, health) = (self.is_exhausted(), self.lock());
-        let has_hung_threads = health.down.is_some() && health.abandoned > 0;
-        is_exhausted && !health.is_unresponsive && !has_hung_threads
+        let (is_pool_exhausted, health) = (self.is_pool_exhausted(), self.lock());
+        let has_hung_threads = health.down.is_some() && health.detached_workers > 0;
+        is_pool_exhausted && !health.is_unresponsive && !has_hung_threads
     }
 
     /// Notes a response of the server, however late.
@@ -129,32 +136,32 @@ where
     /// # Errors
     ///
     /// Returns `Timeout` if there was no response in time, and `Disconnected` if the query could not be run.
-    pub(super) fn query<T: Send + 'static>(
+    pub(super) fn query_with_timeout<T: Send + 'static>(
         self: &Arc<Self>,
         query: impl FnOnce(&mut PooledConnection<M>) -> Option<T> + Send + 'static,
     ) -> Result<T, RecvTimeoutError> {
-        let (responses, responded) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let node = self.clone();
         let spawned = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
             let conn = node.pool.get_timeout(node.answer_within * 3 / 4);
             if let Some(response) = conn.ok().and_then(|mut conn| query(&mut conn)) {
                 node.note_response();
-                let _ = responses.send(response);
+                let _ = sender.send(response);
             }
         });
         spawned.map_err(|_| RecvTimeoutError::Disconnected)?;
-        responded
+        receiver
             .recv_timeout(self.answer_within)
             .inspect_err(|error| self.lock().is_unresponsive |= *error == RecvTimeoutError::Timeout)
     }
 
     /// Another thread waits for the server, and nobody for that thread.
-    pub(super) fn add_abandoned(&self) {
-        self.lock().abandoned += 1;
+    pub(super) fn increment_detached(&self) {
+        self.lock().detached_workers += 1;
     }
 
-    pub(super) fn end_abandoned(&self) {
-        self.lock().abandoned -= 1;
+    pub(super) fn decrement_detached(&self) {
+        self.lock().detached_workers -= 1;
     }
 
     /// It gave no response. From now on, sections leave it out, and a thread probes it.
@@ -163,41 +170,42 @@ where
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
             warn!(target: TARGET, node = self.name.as_str(); "{report}, and is left out until it responds");
         }
-        self.probe();
+        self.start_probe();
     }
 
     /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits
     /// for a lock. Called at intervals of the response time limit.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
-        let probed = self.lock().probed;
-        self.probe();
-        probed.is_none_or(|since| since.elapsed() < self.answer_within) && self.lock().down.is_none()
+        let probe_started_at = self.lock().probe_started_at;
+        self.start_probe();
+        probe_started_at.is_none_or(|since| since.elapsed() < self.answer_within) && self.lock().down.is_none()
     }
 
     /// Starts a thread that pings the server, unless there is one.
-    fn probe(self: &Arc<Self>) {
+    fn start_probe(self: &Arc<Self>) {
         let mut health = self.lock();
-        let is_probed = health.probed.is_some_and(|since| since.elapsed() < self.answer_within * NEXT_PROBE);
+        let has_recent_probe =
+            health.probe_started_at.is_some_and(|since| since.elapsed() < self.answer_within * PROBE_TIMEOUT_FACTOR);
         // Each connection of the pool may be one that was forgotten on the way.
-        if is_probed || health.probes >= self.pool.max_size() {
+        if has_recent_probe || health.running_probes >= self.pool.max_size() {
             return;
         }
-        let began = Instant::now();
-        health.probed = Some(began);
-        health.probes += 1;
+        let started_at = Instant::now();
+        health.probe_started_at = Some(started_at);
+        health.running_probes += 1;
         drop(health);
-        let probe = Probe { node: Arc::downgrade(self), began };
+        let probe = Probe { node: Arc::downgrade(self), started_at };
         // If there is no thread for it, it is dropped.
-        let _ = thread::Builder::new().name("named-lock-probe".into()).spawn(|| probe.until_up());
+        let _ = thread::Builder::new().name("named-lock-probe".into()).spawn(|| probe.run_until_up());
     }
 
     /// `None`: the pool has no connection to spare, so the server can't be queried.
-    fn responds(&self) -> Option<bool> {
+    fn ping_server(&self) -> Option<bool> {
         // A waiting section probes at intervals of that time. It must not mistake a full pool for an unresponsive
         // server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
-            Err(_) if self.is_exhausted() => None,
+            Err(_) if self.is_pool_exhausted() => None,
             Err(_) => Some(false),
         }
     }
@@ -214,7 +222,7 @@ where
     PooledConnection<M>: AnyConnection,
 {
     node: Weak<Node<M>>,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl<M> Probe<M>
@@ -222,13 +230,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    fn until_up(mut self) {
+    fn run_until_up(mut self) {
         while let Some(node) = self.node.upgrade() {
-            let responds = node.responds();
+            let responds = node.ping_server();
             let mut health = node.lock();
             health.is_unresponsive &= responds != Some(true);
             // Discard this result if a newer probe has started.
-            if responds == Some(true) && health.probed == Some(self.began) {
+            if responds == Some(true) && health.probe_started_at == Some(self.started_at) {
                 let was_down = health.down.take().is_some();
                 drop(health);
                 if was_down {
@@ -236,15 +244,15 @@ where
                 }
                 return;
             }
-            if health.probed != Some(self.began) || health.down.is_none() && responds.is_none() {
+            if health.probe_started_at != Some(self.started_at) || health.down.is_none() && responds.is_none() {
                 return;
             }
-            let is_news = health.down.is_none();
+            let is_newly_down = health.down.is_none();
             health.down.get_or_insert(NodeState::Silent);
-            self.began = Instant::now();
-            health.probed = Some(self.began);
+            self.started_at = Instant::now();
+            health.probe_started_at = Some(self.started_at);
             drop(health);
-            if is_news {
+            if is_newly_down {
                 warn!(target: TARGET, node = node.name.as_str(); "node `{}` does not respond, and is left out", node.name);
             }
             let pause = node.answer_within;
@@ -263,9 +271,9 @@ where
     fn drop(&mut self) {
         if let Some(node) = self.node.upgrade() {
             let mut health = node.lock();
-            health.probes -= 1;
-            if health.probed == Some(self.began) {
-                health.probed = None;
+            health.running_probes -= 1;
+            if health.probe_started_at == Some(self.started_at) {
+                health.probe_started_at = None;
             }
         }
     }

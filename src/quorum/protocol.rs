@@ -2,7 +2,7 @@
 //! and so model-checked by `tests/models/quorum`.
 //!
 //! The nodes are in the order of their names, which is the same for all clients. A round sends an order to some of them
-//! at once. When each has responded, or counts as [`Out`](Response::Out), the next round follows.
+//! at once. When each has responded, or counts as [`Failed`](Response::Failed), the next round follows.
 
 use super::node_set::NodeSet;
 
@@ -29,7 +29,7 @@ impl Rules {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Order {
+pub enum Command {
     /// Connect, and verify that the server's identity has not changed.
     Connect,
     /// Acquire the lock if it is free.
@@ -47,14 +47,14 @@ pub enum Response {
     /// Another session holds the lock; after a wait, until the deadline.
     Busy,
     /// No response, an error, or a response that was not expected. The session counts for nothing any more.
-    Out,
+    Failed,
 }
 
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// Send the order to all of these nodes at once. There is at least one.
-    Send(Order, NodeSet),
+    Send(Command, NodeSet),
     /// Nothing is held. Pause, so that two clients don't repeat in step, and [start](Protocol::start) again.
     Pause,
     /// Run the closure. The nodes that are held are the members.
@@ -83,17 +83,17 @@ pub struct Protocol {
 enum Phase {
     Connecting,
     /// Waiting on the first live node, where all clients queue.
-    First,
+    WaitingOnFirst,
     /// Acquiring all others, without waiting.
-    Others,
+    TryingOthers,
     /// Releasing the nodes above the lowest busy one.
     BackingOff,
     /// Waiting on one node after the other, in their order.
-    InOrder,
+    WaitingInOrder,
     /// Enough is held. Acquiring the remaining nodes, without waiting.
-    Rest,
+    TryingRemaining,
     /// Releasing all, with this step to follow.
-    GivingUp(Step),
+    Aborting(Step),
     Working,
     /// Releasing a member whose session must roll back before another client can have the lock.
     RollingBack,
@@ -101,20 +101,20 @@ enum Phase {
     ReleasingOthers,
     /// Releasing the first, where the others queue, so that who comes next finds the others free.
     ReleasingFirst,
-    Over,
+    Idle,
 }
 
 impl Protocol {
     pub fn new(rules: Rules) -> Self {
         let none = NodeSet::default();
-        Self { rules, phase: Phase::Over, live: none, held: none, busy: none, pending: none, confirmed: none }
+        Self { rules, phase: Phase::Idle, live: none, held: none, busy: none, pending: none, confirmed: none }
     }
 
     /// Begins an attempt.
     pub fn start(&mut self) -> Step {
         *self = Self::new(self.rules);
         self.live = NodeSet::first(self.rules.nodes);
-        self.send(Phase::Connecting, Order::Connect, self.live)
+        self.start_round(Phase::Connecting, Command::Connect, self.live)
     }
 
     /// The nodes that are held; while the closure runs, the members.
@@ -129,7 +129,7 @@ impl Protocol {
 
     /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be
     /// by the first member. Until the end they may still come, and count.
-    pub fn hurry(&mut self) -> Option<Step> {
+    pub fn skip_unneeded_responses(&mut self) -> Option<Step> {
         match self.phase {
             Phase::ReleasingOthers if self.rules.is_enough(self.confirmed | self.first_held()) => {
                 Some(self.release_first())
@@ -140,23 +140,26 @@ impl Protocol {
     }
 
     /// Notes a response. Returns the next step if it was the last one of the round.
-    pub fn hear(&mut self, node: usize, response: Response) -> Option<Step> {
+    pub fn on_response(&mut self, node: usize, response: Response) -> Option<Step> {
         self.pending.remove(node);
         match (self.phase, response) {
-            (_, Response::Out) => {
+            (_, Response::Failed) => {
                 self.live.remove(node);
                 self.held.remove(node);
             }
-            (Phase::First | Phase::Others | Phase::InOrder | Phase::Rest, Response::Done) => self.held.insert(node),
+            (
+                Phase::WaitingOnFirst | Phase::TryingOthers | Phase::WaitingInOrder | Phase::TryingRemaining,
+                Response::Done,
+            ) => self.held.insert(node),
             (Phase::RollingBack | Phase::ReleasingOthers | Phase::ReleasingFirst, _) => {
                 self.held.remove(node);
                 self.confirmed.insert(node);
             }
-            (Phase::BackingOff | Phase::GivingUp(_), _) => self.held.remove(node),
+            (Phase::BackingOff | Phase::Aborting(_), _) => self.held.remove(node),
             (_, Response::Busy) => self.busy.insert(node),
             (_, Response::Done) => {}
         }
-        self.pending.is_empty().then(|| self.next())
+        self.pending.is_empty().then(|| self.next_step())
     }
 
     /// The closure is over. `members` are the nodes that count as held. `to_roll_back` is the one whose connection the
@@ -164,40 +167,40 @@ impl Protocol {
     pub fn finish(&mut self, members: NodeSet, to_roll_back: Option<usize>) -> Step {
         self.held = members;
         match to_roll_back.filter(|node| self.held.contains(*node)) {
-            Some(node) => self.send(Phase::RollingBack, Order::Release, NodeSet::only(node)),
+            Some(node) => self.start_round(Phase::RollingBack, Command::Release, NodeSet::only(node)),
             None => self.release_others(),
         }
     }
 
-    fn next(&mut self) -> Step {
+    fn next_step(&mut self) -> Step {
         match self.phase {
             Phase::Connecting => self.wait_on_first(),
-            Phase::First if self.held.is_empty() && self.busy.is_empty() => self.wait_on_first(),
-            Phase::First | Phase::InOrder if !self.busy.is_empty() => self.give_up(Step::TimedOut),
-            Phase::First => self.acquire_others(),
-            Phase::Others => self.back_off(),
-            Phase::BackingOff | Phase::InOrder => self.wait_in_order(),
-            Phase::Rest => self.work(),
-            Phase::GivingUp(step) => self.end(step),
+            Phase::WaitingOnFirst if self.held.is_empty() && self.busy.is_empty() => self.wait_on_first(),
+            Phase::WaitingOnFirst | Phase::WaitingInOrder if !self.busy.is_empty() => self.abort(Step::TimedOut),
+            Phase::WaitingOnFirst => self.acquire_others(),
+            Phase::TryingOthers => self.back_off(),
+            Phase::BackingOff | Phase::WaitingInOrder => self.wait_in_order(),
+            Phase::TryingRemaining => self.work(),
+            Phase::Aborting(step) => self.end(step),
             Phase::RollingBack => self.release_others(),
             Phase::ReleasingOthers => self.release_first(),
             Phase::ReleasingFirst => self.end(Step::Ended(self.rules.is_enough(self.confirmed))),
-            Phase::Working | Phase::Over => unreachable!("no order was sent"),
+            Phase::Working | Phase::Idle => unreachable!("no order was sent"),
         }
     }
 
     fn wait_on_first(&mut self) -> Step {
         match self.live.lowest() {
             Some(first) if self.rules.is_enough(self.live) => {
-                self.send(Phase::First, Order::Wait, NodeSet::only(first))
+                self.start_round(Phase::WaitingOnFirst, Command::Wait, NodeSet::only(first))
             }
-            _ => self.give_up(Step::Pause),
+            _ => self.abort(Step::Pause),
         }
     }
 
     /// All of them, not only as many as are needed: then the section survives the loss of more of them.
     fn acquire_others(&mut self) -> Step {
-        self.send(Phase::Others, Order::Acquire, self.live - self.held)
+        self.start_round(Phase::TryingOthers, Command::Acquire, self.live - self.held)
     }
 
     /// Two clients may each hold a part. Who holds nodes above a busy one releases them, because it may not wait below
@@ -206,43 +209,43 @@ impl Protocol {
         if self.rules.is_enough(self.held) {
             return self.work();
         }
-        let Some(lowest_busy) = self.busy.lowest() else { return self.give_up(Step::Pause) };
+        let Some(lowest_busy) = self.busy.lowest() else { return self.abort(Step::Pause) };
         self.busy = NodeSet::default();
-        self.send(Phase::BackingOff, Order::Release, self.held.above(lowest_busy))
+        self.start_round(Phase::BackingOff, Command::Release, self.held.above(lowest_busy))
     }
 
     fn wait_in_order(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
-            return self.send(Phase::Rest, Order::Acquire, self.live - self.held);
+            return self.start_round(Phase::TryingRemaining, Command::Acquire, self.live - self.held);
         }
         let above = self.held.highest().map_or(self.live, |highest| self.live.above(highest));
         match above.lowest() {
             Some(node) if self.rules.is_enough(self.held | above) => {
-                self.send(Phase::InOrder, Order::Wait, NodeSet::only(node))
+                self.start_round(Phase::WaitingInOrder, Command::Wait, NodeSet::only(node))
             }
-            _ => self.give_up(Step::Pause),
+            _ => self.abort(Step::Pause),
         }
     }
 
     fn work(&mut self) -> Step {
         if !self.rules.is_enough(self.held) {
-            return self.give_up(Step::Pause);
+            return self.abort(Step::Pause);
         }
         self.phase = Phase::Working;
         Step::Work
     }
 
-    fn give_up(&mut self, step: Step) -> Step {
-        self.send(Phase::GivingUp(step), Order::Release, self.held)
+    fn abort(&mut self, step: Step) -> Step {
+        self.start_round(Phase::Aborting(step), Command::Release, self.held)
     }
 
     fn release_others(&mut self) -> Step {
-        self.send(Phase::ReleasingOthers, Order::Release, self.held - self.first_held())
+        self.start_round(Phase::ReleasingOthers, Command::Release, self.held - self.first_held())
     }
 
     fn release_first(&mut self) -> Step {
         let (first, late) = (self.first_held() - self.pending, self.pending);
-        let step = self.send(Phase::ReleasingFirst, Order::Release, first);
+        let step = self.start_round(Phase::ReleasingFirst, Command::Release, first);
         self.pending = self.pending | late;
         step
     }
@@ -252,14 +255,14 @@ impl Protocol {
     }
 
     fn end(&mut self, step: Step) -> Step {
-        self.phase = Phase::Over;
+        self.phase = Phase::Idle;
         step
     }
 
     /// Without nodes, the round is over at once.
-    fn send(&mut self, phase: Phase, order: Order, nodes: NodeSet) -> Step {
+    fn start_round(&mut self, phase: Phase, command: Command, nodes: NodeSet) -> Step {
         self.phase = phase;
         self.pending = nodes;
-        if nodes.is_empty() { self.next() } else { Step::Send(order, nodes) }
+        if nodes.is_empty() { self.next_step() } else { Step::Send(command, nodes) }
     }
 }

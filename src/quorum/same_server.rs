@@ -17,14 +17,19 @@ use crate::{
 };
 
 /// Returns the names of two nodes that are one server. `runs` is what each has reported about itself.
-pub(super) fn find_same_server<M>(nodes: &[Arc<Node<M>>], runs: &[Option<&ServerIncarnation>]) -> Option<[String; 2]>
+pub(super) fn find_same_server<M>(
+    nodes: &[Arc<Node<M>>],
+    incarnations: &[Option<&ServerIncarnation>],
+) -> Option<[String; 2]>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
     let pairs = (0..nodes.len()).flat_map(|second| (0..second).map(move |first| [first, second]));
     let mut alike = pairs.filter(|[first, second]| {
-        runs[*first].zip(runs[*second]).is_some_and(|(one, other)| one.is_still(other) && other.is_still(one))
+        incarnations[*first]
+            .zip(incarnations[*second])
+            .is_some_and(|(one, other)| one.is_still(other) && other.is_still(one))
     });
     let same = alike.find(|[first, second]| is_same_server(&nodes[*first], &nodes[*second]))?;
     Some(same.map(|node| nodes[node].name.clone()))
@@ -38,12 +43,12 @@ where
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
     let other = other.clone();
-    let seen = one.query(move |conn| {
-        let mut looking = other.pool.get_timeout(other.answer_within).ok()?;
+    let seen = one.query_with_timeout(move |conn| {
+        let mut other_conn = other.pool.get_timeout(other.answer_within).ok()?;
         let name = LockName::unused("same server");
         let lock = NamedLock::new(&name).ok()?.timeout(Duration::ZERO);
         let seen = lock.section(conn, |_| {
-            ready(who_holds::<Blocking, _>(&mut looking, &name)).is_ok_and(|found| !found.is_free())
+            ready(who_holds::<Blocking, _>(&mut other_conn, &name)).is_ok_and(|holder| !holder.is_free())
         });
         Some(seen.ok()?.value)
     });

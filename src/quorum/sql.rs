@@ -18,8 +18,8 @@ use crate::statement::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
     /// This does not change with a restart.
-    pub(crate) place: ServerId,
-    pub(crate) run: ServerIncarnation,
+    pub(crate) id: ServerId,
+    pub(crate) incarnation: ServerIncarnation,
     /// Whether ordinary accounts can't write there.
     pub(crate) is_read_only: bool,
     pub(crate) timeouts: Timeouts,
@@ -61,10 +61,10 @@ where
     type Row = (Option<Vec<u8>>, ServerIncarnationRow, Option<i64>, <ReadTimeouts as Statement>::Row);
     type Response = ServerInfo;
 
-    fn read(&self, (place, run, read_only, timeouts): Self::Row) -> ServerInfo {
-        let place = ServerId(String::from_utf8_lossy(&place.unwrap_or_default()).into_owned());
-        let (run, timeouts) = (ServerIncarnation::read(run), ReadTimeouts.read(timeouts));
-        ServerInfo { place, run, is_read_only: read_only == Some(1), timeouts }
+    fn read(&self, (id, incarnation, read_only, timeouts): Self::Row) -> ServerInfo {
+        let id = ServerId(String::from_utf8_lossy(&id.unwrap_or_default()).into_owned());
+        let (incarnation, timeouts) = (ServerIncarnation::read(incarnation), ReadTimeouts.read(timeouts));
+        ServerInfo { id, incarnation, is_read_only: read_only == Some(1), timeouts }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     quorum::{
         membership::Membership,
         node_set::NodeSet,
-        protocol::{Order, Protocol, Response, Rules, Step},
+        protocol::{Command, Protocol, Response, Rules, Step},
     },
     scenario::{Client, Scenario, Server},
 };
@@ -57,7 +57,7 @@ pub struct Link {
     /// The node's name.
     pub name: Server,
     pub session: Session,
-    pub order: Pending,
+    pub command: Pending,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -75,7 +75,7 @@ pub enum Pending {
     #[default]
     Nothing,
     /// The server has not executed it yet.
-    Order(Order),
+    Command(Command),
     /// The client has not heard it yet.
     Response(Response),
     /// The session holds the lock, as the response to a query that was sent then. The client has not heard it yet.
@@ -122,12 +122,13 @@ impl Process {
     /// Returns whether the client works, and a node that doesn't count may have its lock, or have it soon.
     pub fn has_newcomer(&self) -> bool {
         let Some(membership) = &self.membership else { return false };
-        let is_known = |node: &usize| membership.has(*node) || self.links[*node].session != Session::None;
+        let is_known =
+            |node: &usize| membership.is_member_or_candidate(*node) || self.links[*node].session != Session::None;
         self.nodes().filter(is_known).any(|node| !membership.members().contains(node))
     }
 
     pub fn may_connect(&self) -> bool {
-        let is_connecting = |link: &Link| link.order == Pending::Order(Order::Connect);
+        let is_connecting = |link: &Link| link.command == Pending::Command(Command::Connect);
         !self.is_settled() && (self.attempts_left > 0 || self.links.iter().any(is_connecting))
     }
 
@@ -153,9 +154,9 @@ impl Process {
     }
 
     fn repeat_responses(&mut self) -> Option<Step> {
-        let responded = self.links.iter().enumerate().filter(|(_, link)| link.order == Pending::Nothing);
-        let response = |link: &Link| if link.session == Session::None { Response::Out } else { Response::Done };
-        responded.fold(None, |_, (node, link)| self.protocol.hear(node, response(link)))
+        let responded = self.links.iter().enumerate().filter(|(_, link)| link.command == Pending::Nothing);
+        let response = |link: &Link| if link.session == Session::None { Response::Failed } else { Response::Done };
+        responded.fold(None, |_, (node, link)| self.protocol.on_response(node, response(link)))
     }
 }
 
@@ -167,13 +168,13 @@ impl Link {
             Session::Dead => 1,
             Session::Alive(server) => 2 + server as u64,
         };
-        let order = match self.order {
+        let command = match self.command {
             Pending::Nothing => 0,
-            Pending::Order(order) => 1 + order as u64,
+            Pending::Command(command) => 1 + command as u64,
             Pending::Response(response) => 5 + response as u64,
             Pending::Holds(sent) => 8 + u64::from(sent),
         };
-        session << 4 | order
+        session << 4 | command
     }
 }
 

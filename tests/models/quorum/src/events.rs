@@ -4,7 +4,7 @@ use stateright::{Model, Property};
 
 use crate::{
     client::{Link, Pending, Process, Session, Stage, Tick},
-    quorum::protocol::{Order, Response},
+    quorum::protocol::{Command, Response},
     scenario::{Client, Fault, Flaw, Scenario, Server},
     server::Owner,
     state::State,
@@ -22,7 +22,7 @@ pub enum What {
     Start,
     /// The server executes the order. If it is `Connect`, the client hears it at once: nobody else can see the
     /// difference.
-    Execute(Order, usize),
+    Execute(Command, usize),
     Hear(Response, usize),
     DeadlinePasses(usize),
     /// The client gives up the session. If the session is alive and the node can be reached, that is a fault.
@@ -106,10 +106,10 @@ impl Scenario {
     fn happen(&self, state: &mut State, client: Client, what: What) {
         match what {
             What::Start => state.start(self, client),
-            What::Execute(order, node) => state.execute(self, client, node, order),
+            What::Execute(command, node) => state.execute(self, client, node, command),
             What::Hear(response, node) => state.hear(self, client, node, response),
             What::DeadlinePasses(node) => {
-                state.clients[client].links[node].order = Pending::Response(Response::Busy);
+                state.clients[client].links[node].command = Pending::Response(Response::Busy);
             }
             What::Out(node) => state.out(self, client, node),
             What::Join(node) => state.join(client, node),
@@ -133,7 +133,9 @@ impl Scenario {
                     client.held().iter().for_each(|node| may_happen(What::Finish(Some(node))));
                 }
             }
-            Stage::Releasing if self.hurry && client.protocol.clone().hurry().is_some() => may_happen(What::Hurry),
+            Stage::Releasing if self.hurry && client.protocol.clone().skip_unneeded_responses().is_some() => {
+                may_happen(What::Hurry)
+            }
             _ => {}
         }
         if client.is_running() && self.may_fault(state, Fault::Death) {
@@ -145,15 +147,18 @@ impl Scenario {
     fn of_order(&self, state: &State, client: Client, node: usize, may_happen: &mut impl FnMut(What)) {
         let process = &state.clients[client];
         let link = process.links[node];
-        match link.order {
-            Pending::Order(order) if self.is_executable(state, client, link, order) => {
-                may_happen(What::Execute(order, node));
+        match link.command {
+            Pending::Command(command) if self.is_executable(state, client, link, command) => {
+                may_happen(What::Execute(command, node));
             }
             Pending::Response(response) => may_happen(What::Hear(response, node)),
             Pending::Holds(sent) => may_happen(What::HearPing(sent, node)),
             _ => {}
         }
-        if self.deadlines && link.order == Pending::Order(Order::Wait) && matches!(link.session, Session::Alive(_)) {
+        if self.deadlines
+            && link.command == Pending::Command(Command::Wait)
+            && matches!(link.session, Session::Alive(_))
+        {
             may_happen(What::DeadlinePasses(node));
         }
         if may_be_out(process, node) && (is_out(self, state, link) || self.may_fault(state, Fault::Silence)) {
@@ -171,7 +176,7 @@ impl Scenario {
         // Nobody needs the response unless there is a newcomer.
         if (is_alive || self.has(Flaw::UnqueriedResponds) && link.session == Session::Dead)
             && client.has_newcomer()
-            && link.order == Pending::Nothing
+            && link.command == Pending::Nothing
         {
             may_happen(What::Ping(node));
         }
@@ -183,7 +188,7 @@ impl Scenario {
         if may_join && client.stage == Stage::Working && link.session == Session::None {
             may_happen(What::Join(node));
         }
-        let is_in_place = link.order == Pending::Order(Order::Release) && link.session == Session::Dead;
+        let is_in_place = link.command == Pending::Command(Command::Release) && link.session == Session::Dead;
         let is_free = state.hosts[state.server_of(link.name)].owner.is_none();
         if self.has(Flaw::JoinsAtTheEnd) && client.stage == Stage::Releasing && may_join && is_in_place && is_free {
             may_happen(What::JoinAtTheEnd(node));
@@ -211,12 +216,12 @@ impl Scenario {
     }
 
     /// A wait is executed when the lock is free.
-    fn is_executable(&self, state: &State, client: Client, link: Link, order: Order) -> bool {
-        match (order, link.session) {
-            (Order::Connect, _) => !is_out(self, state, link),
-            (Order::Wait, Session::Alive(server)) => state.hosts[server].owner.is_none(),
+    fn is_executable(&self, state: &State, client: Client, link: Link, command: Command) -> bool {
+        match (command, link.session) {
+            (Command::Connect, _) => !is_out(self, state, link),
+            (Command::Wait, Session::Alive(server)) => state.hosts[server].owner.is_none(),
             (_, Session::Alive(_)) => true,
-            (Order::Release, Session::Dead) if self.has(Flaw::ReleaseOfAnyLock) => {
+            (Command::Release, Session::Dead) if self.has(Flaw::ReleaseOfAnyLock) => {
                 let owner = state.hosts[state.server_of(link.name)].owner;
                 owner.is_some_and(|owner| owner != Owner::Session(client))
             }
@@ -247,17 +252,17 @@ impl Scenario {
 /// A client learns of a session's end by an order, or by its pings while it holds the lock.
 fn may_be_out(client: &Process, node: usize) -> bool {
     let link = client.links[node];
-    match link.order {
+    match link.command {
         Pending::Nothing if link.session == Session::None => false,
         Pending::Nothing => client.stage == Stage::Working || client.held().contains(node),
-        Pending::Order(_) | Pending::Response(_) | Pending::Holds(_) => true,
+        Pending::Command(_) | Pending::Response(_) | Pending::Holds(_) => true,
     }
 }
 
 /// Returns whether there is no session, and can't be one.
 fn is_out(scenario: &Scenario, state: &State, link: Link) -> bool {
-    match link.order {
-        Pending::Order(Order::Connect) => scenario.is_unreachable(state, link),
+    match link.command {
+        Pending::Command(Command::Connect) => scenario.is_unreachable(state, link),
         _ => !matches!(link.session, Session::Alive(_)),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     client::{End, Pending, Session, Stage},
-    quorum::protocol::Order,
+    quorum::protocol::Command,
     scenario::{Client, Flaw, Scenario, Server},
     server::{Host, Owner},
     state::State,
@@ -37,11 +37,11 @@ impl State {
     /// The client doesn't know what becomes of the session, of its lock, or of the order that was on its way.
     pub fn give_up(&mut self, client: Client, node: usize) {
         let link = &mut self.clients[client].links[node];
-        let may_still_acquire = matches!(link.order, Pending::Order(Order::Acquire | Order::Wait));
+        let may_still_acquire = matches!(link.command, Pending::Command(Command::Acquire | Command::Wait));
         if let Session::Alive(server) = link.session {
             self.hosts[server].give_up(client, may_still_acquire);
         }
-        (link.session, link.order) = (Session::None, Pending::Nothing);
+        (link.session, link.command) = (Session::None, Pending::Nothing);
     }
 
     /// An order of a session that was given up is executed after all.

@@ -4,7 +4,7 @@ use stateright::Property;
 
 use crate::{
     client::{End, Link, Pending, Process, Session, Stage},
-    quorum::protocol::Order,
+    quorum::protocol::Command,
     scenario::{Client, Fault, Scenario},
     server::Owner,
     state::State,
@@ -126,7 +126,7 @@ impl State {
 
     /// A client waits for one node at a time.
     fn waits_for(&self, client: Client) -> Option<Owner> {
-        let waits = |link: &&Link| link.order == Pending::Order(Order::Wait);
+        let waits = |link: &&Link| link.command == Pending::Command(Command::Wait);
         match self.clients[client].links.iter().find(waits)?.session {
             Session::Alive(server) => self.hosts[server].owner,
             Session::None | Session::Dead => None,
@@ -169,13 +169,13 @@ fn works_with_required(scenario: &Scenario, client: &Process) -> bool {
 fn is_clean(state: &State, client: Client) -> bool {
     let process = &state.clients[client];
     let owns_none = !state.hosts.iter().any(|host| host.is_owned_by(client));
-    process.is_running() || owns_none && process.links.iter().all(|link| link.order == Pending::Nothing)
+    process.is_running() || owns_none && process.links.iter().all(|link| link.command == Pending::Nothing)
 }
 
 fn owns_held(state: &State, client: Client) -> bool {
     let process = &state.clients[client];
     let held = process.held();
-    let is_settled = |node: &usize| matches!(process.links[*node].order, Pending::Nothing | Pending::Holds(_));
+    let is_settled = |node: &usize| matches!(process.links[*node].command, Pending::Nothing | Pending::Holds(_));
     process.nodes().filter(|node| held.contains(*node)).filter(is_settled).all(|node| {
         match process.links[node].session {
             Session::None => process.stage != Stage::Working,
@@ -186,8 +186,8 @@ fn owns_held(state: &State, client: Client) -> bool {
 }
 
 fn orders_go_to_sessions(client: &Process) -> bool {
-    client.links.iter().all(|link| match link.order {
-        Pending::Order(Order::Acquire | Order::Wait) => link.session != Session::None,
+    client.links.iter().all(|link| match link.command {
+        Pending::Command(Command::Acquire | Command::Wait) => link.session != Session::None,
         _ => true,
     })
 }
@@ -206,12 +206,13 @@ fn is_in_deadlock(state: &State, client: Client) -> bool {
 
 /// Releases some of what it holds, before it has worked.
 fn backs_off(client: &Process) -> bool {
-    let releases = client.links.iter().any(|link| link.order == Pending::Order(Order::Release));
+    let releases = client.links.iter().any(|link| link.command == Pending::Command(Command::Release));
     client.stage == Stage::Acquiring && releases && !(client.protocol.held() - client.protocol.pending()).is_empty()
 }
 
 fn waits_holding(client: &Process) -> bool {
-    client.links.iter().any(|link| link.order == Pending::Order(Order::Wait)) && !client.protocol.held().is_empty()
+    client.links.iter().any(|link| link.command == Pending::Command(Command::Wait))
+        && !client.protocol.held().is_empty()
 }
 
 /// Releases the first member, and has not heard yet of another one.

@@ -5,7 +5,7 @@ use crate::{
     quorum::{
         membership::Membership,
         node_set::NodeSet,
-        protocol::{Order, Response},
+        protocol::{Command, Response},
     },
     scenario::{Client, Flaw, Scenario},
     state::State,
@@ -37,25 +37,25 @@ impl State {
         self.joins_left -= 1;
         let server = self.server_of(self.clients[client].links[node].name);
         let link = &mut self.clients[client].links[node];
-        (link.session, link.order) = (Session::Alive(server), Pending::Order(Order::Acquire));
+        (link.session, link.command) = (Session::Alive(server), Pending::Command(Command::Acquire));
     }
 
     /// The member counts no more, because it has not responded for a while. Its session is queried on.
     pub fn fall_silent(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
-        process.links[node].order = Pending::Nothing;
-        process.membership.iter_mut().for_each(|membership| membership.lose(node));
+        process.links[node].command = Pending::Nothing;
+        process.membership.iter_mut().for_each(|membership| membership.remove(node));
     }
 
     /// A query has shown whether the session holds the lock.
     pub fn ping(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
-        process.links[node].order = Pending::Holds(process.clock);
+        process.links[node].command = Pending::Holds(process.clock);
     }
 
     pub fn hear_ping(&mut self, scenario: &Scenario, client: Client, node: usize, sent: Tick) {
         let process = &mut self.clients[client];
-        process.links[node].order = Pending::Nothing;
+        process.links[node].command = Pending::Nothing;
         self.hear_response(client, node, (!scenario.has(Flaw::OldResponsesProve)).then_some(sent));
     }
 
@@ -64,11 +64,11 @@ impl State {
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { return };
         let before = membership.members().len();
-        if membership.has(node) {
-            membership.hear(node, &sent.unwrap_or(process.clock));
+        if membership.is_member_or_candidate(node) {
+            membership.record_confirmation(node, &sent.unwrap_or(process.clock));
         } else {
             // It was silent. That counts as if it had been acquired again.
-            membership.acquire(node, process.clock);
+            membership.add_candidate(node, process.clock);
             process.clock += 1;
         }
         process.has_joined |= membership.members().len() > before;
@@ -87,10 +87,10 @@ impl State {
                 *membership = Membership::new(scenario.rules(client), members);
             }
             Response::Done => {
-                membership.acquire(node, process.clock);
+                membership.add_candidate(node, process.clock);
                 process.clock += 1;
             }
-            Response::Busy | Response::Out => process.links[node].session = Session::None,
+            Response::Busy | Response::Failed => process.links[node].session = Session::None,
         }
     }
 
@@ -99,7 +99,7 @@ impl State {
         let members = self.clients[client].held();
         for node in self.clients[client].nodes() {
             if members.contains(node) {
-                self.clients[client].links[node].order = Pending::Nothing;
+                self.clients[client].links[node].command = Pending::Nothing;
             } else {
                 self.give_up(client, node);
             }
@@ -111,7 +111,7 @@ impl State {
     }
 
     pub fn hurry(&mut self, scenario: &Scenario, client: Client) {
-        if let Some(step) = self.clients[client].protocol.hurry() {
+        if let Some(step) = self.clients[client].protocol.skip_unneeded_responses() {
             self.follow(scenario, client, step);
         }
     }

@@ -4,7 +4,7 @@ use crate::{
     client::{End, Pending, Session, Stage},
     quorum::{
         node_set::NodeSet,
-        protocol::{Order, Protocol, Response, Step},
+        protocol::{Command, Protocol, Response, Step},
     },
     scenario::{Client, Flaw, Scenario},
     state::State,
@@ -21,18 +21,18 @@ impl State {
     }
 
     /// The server executes an order, and its response is on its way.
-    pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, order: Order) {
+    pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, command: Command) {
         let link = self.clients[client].links[node];
-        if order == Order::Connect {
+        if command == Command::Connect {
             self.clients[client].links[node].session = Session::Alive(self.server_of(link.name));
             return self.hear(scenario, client, node, Response::Done);
         }
         let response = match link.session {
             Session::Alive(server) => {
                 let host = &mut self.hosts[server];
-                match order {
-                    Order::Release if host.release(client) => Response::Done,
-                    Order::Release => Response::Out,
+                match command {
+                    Command::Release if host.release(client) => Response::Done,
+                    Command::Release => Response::Failed,
                     _ if host.try_acquire(client) => Response::Done,
                     _ => Response::Busy,
                 }
@@ -40,20 +40,20 @@ impl State {
             // Only if the flaw is there: by the next session, which finds the lock of another one.
             Session::None | Session::Dead => Response::Done,
         };
-        self.clients[client].links[node].order = Pending::Response(response);
+        self.clients[client].links[node].command = Pending::Response(response);
     }
 
     pub fn hear(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
         let process = &mut self.clients[client];
-        let was_connecting = process.links[node].order == Pending::Order(Order::Connect);
-        process.links[node].order = Pending::Nothing;
+        let was_connecting = process.links[node].command == Pending::Command(Command::Connect);
+        process.links[node].command = Pending::Nothing;
         if process.stage == Stage::Working {
             return self.hear_newcomer(scenario, client, node, response);
         }
         if process.stage == Stage::Releasing && response == Response::Done {
             process.confirmed.insert(node);
         }
-        let mut step = process.protocol.hear(node, response);
+        let mut step = process.protocol.on_response(node, response);
         if step.is_some() && was_connecting && scenario.has(Flaw::MajorityOfReachable) {
             step = process.shrink_to_reachable(scenario.rules(client));
         }
@@ -64,29 +64,29 @@ impl State {
 
     /// The client gets no response, or an error, or finds the session dead. It gives up the session.
     pub fn out(&mut self, scenario: &Scenario, client: Client, node: usize) {
-        let order = self.clients[client].links[node].order;
+        let command = self.clients[client].links[node].command;
         self.give_up(client, node);
         let process = &mut self.clients[client];
-        match (process.stage, order) {
-            (Stage::Acquiring, Pending::Order(Order::Connect)) if scenario.has(Flaw::SkippedComesLast) => {
-                process.links[node].order = order;
+        match (process.stage, command) {
+            (Stage::Acquiring, Pending::Command(Command::Connect)) if scenario.has(Flaw::SkippedComesLast) => {
+                process.links[node].command = command;
                 process.put_last(node, scenario.rules(client));
             }
-            (Stage::Working, _) => process.membership.iter_mut().for_each(|members| members.lose(node)),
+            (Stage::Working, _) => process.membership.iter_mut().for_each(|members| members.remove(node)),
             // The protocol learns of it if it asks the node once more.
             (_, Pending::Nothing) => {}
             (Stage::Releasing, _) if scenario.has(Flaw::OutIsReleased) => {
                 self.hear(scenario, client, node, Response::Done);
             }
-            _ => self.hear(scenario, client, node, Response::Out),
+            _ => self.hear(scenario, client, node, Response::Failed),
         }
     }
 
     pub fn follow(&mut self, scenario: &Scenario, client: Client, step: Step) {
         match step {
-            Step::Send(order, nodes) => {
+            Step::Send(command, nodes) => {
                 for node in nodes.iter() {
-                    self.clients[client].links[node].order = Pending::Order(order);
+                    self.clients[client].links[node].command = Pending::Command(command);
                 }
             }
             Step::Pause => self.end(scenario, client, Stage::Paused),
@@ -103,7 +103,7 @@ impl State {
     /// The sessions whose responses a section in a hurry has not awaited are given up.
     fn leave_late_responses(&mut self, client: Client) {
         for node in self.clients[client].nodes() {
-            if self.clients[client].links[node].order != Pending::Nothing {
+            if self.clients[client].links[node].command != Pending::Nothing {
                 self.give_up(client, node);
             }
         }

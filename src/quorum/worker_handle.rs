@@ -15,38 +15,38 @@ use std::{
 use diesel::r2d2::{ManageConnection, PooledConnection};
 
 use super::{
-    message::{Common, Task},
+    message::{Shared, Task},
     node::Node,
     worker::Worker,
 };
 use crate::driver::connection::AnyConnection;
 
 /// When it is dropped, the thread releases what it holds.
-pub(super) struct Link<M>
+pub(super) struct WorkerHandle<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
     tasks: Sender<Task<M>>,
     /// The slot in which the thread's responses arrive.
-    slot: usize,
+    mailbox: usize,
 }
 
-impl<M> Link<M>
+impl<M> WorkerHandle<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
-    pub(super) fn to(node: Arc<Node<M>>, index: usize, common: Arc<Common<M>>) -> io::Result<Self> {
+    pub(super) fn spawn(node: Arc<Node<M>>, index: usize, shared: Arc<Shared<M>>) -> io::Result<Self> {
         let (tasks, received) = mpsc::channel();
-        let slot = common.responses.open();
-        let worker = Worker::new(node, index, slot, common);
-        thread::Builder::new().name("named-lock-link".into()).spawn(move || worker.serve(&received))?;
-        Ok(Self { tasks, slot })
+        let mailbox = shared.mailboxes.open();
+        let worker = Worker::new(node, index, mailbox, shared);
+        thread::Builder::new().name("named-lock-link".into()).spawn(move || worker.run(&received))?;
+        Ok(Self { tasks, mailbox })
     }
 
-    pub(super) fn slot(&self) -> usize {
-        self.slot
+    pub(super) fn mailbox(&self) -> usize {
+        self.mailbox
     }
 
     /// Returns the task if the thread has ended, because a hook of the application has panicked in it.
