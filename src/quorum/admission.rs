@@ -1,7 +1,7 @@
-//! Limits the sections of a process to what its pools can serve.
+//! Limits the number of concurrent sections in a process to what the quorum's pools can serve.
 //!
-//! A section checks out from all pools at once. Without a limit, many sections would each get some connections and wait
-//! for the others.
+//! A section checks out a connection from every pool at the same time. Without a limit, many sections could each get
+//! some of their connections, and then wait for connections that the other sections have.
 
 use std::{
     sync::{Arc, Condvar, Mutex, PoisonError},
@@ -10,32 +10,41 @@ use std::{
 
 use super::Turn;
 
+/// How long a section waits for a regular share of the [`Capacity`] before it may take the spare share.
 const SPARE_AFTER: Duration = Duration::from_secs(30);
 
-/// A semaphore over the sections that may use the pools.
+/// A semaphore that limits how many sections use the pools at once. Each section takes one *share*, which stands for
+/// one connection from every pool.
 pub(super) struct Capacity {
+    /// The number of shares that are not in use, including the spare share.
     free: Mutex<u32>,
-    /// One connection stays free to check that a home is reachable, unless the pools are very small.
+    /// The number of shares to keep free, so that a connection is available for checking that a home node is
+    /// reachable. This is 1, or 0 if there are fewer than four shares.
     spare: u32,
     freed: Condvar,
 }
 
-/// A section's turn for its lock, and its share of the [`Capacity`]. Any thread may end both.
+/// A section's permission to contact the nodes. It consists of the section's turn in this process's queue for the lock,
+/// and one share of the [`Capacity`]. Any thread may end the admission.
 pub(super) struct Admission {
     capacity: Arc<Capacity>,
+    /// The turn, or `None` once the admission has ended.
     turn: Mutex<Option<Turn>>,
 }
 
 impl Capacity {
-    /// Admits as many sections as a majority of the pools have connections.
+    /// Creates the semaphore. The number of shares is the largest number of connections that a majority of the pools
+    /// can each provide.
     pub(super) fn new(mut pool_sizes: Vec<u32>, majority: usize) -> Arc<Self> {
         pool_sizes.sort_unstable();
         let size = pool_sizes[pool_sizes.len() - majority];
         Arc::new(Self { free: Mutex::new(size), spare: u32::from(size >= 4), freed: Condvar::new() })
     }
 
-    /// Takes the spare share only if no other becomes free for long, since the application may need all connections at
-    /// once.
+    /// Waits up to `timeout` for a share, and returns `None` if there is still none free.
+    ///
+    /// The spare share is used only after waiting for [`SPARE_AFTER`] or `timeout`, whichever is shorter. It can't be
+    /// reserved forever, because the application may need all connections at once.
     pub(super) fn admit(self: &Arc<Self>, turn: Turn, timeout: Duration) -> Option<Arc<Admission>> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         for (reserved, time) in [(self.spare, timeout.min(SPARE_AFTER)), (0, timeout.saturating_sub(SPARE_AFTER))] {
@@ -50,11 +59,12 @@ impl Capacity {
 }
 
 impl Admission {
-    /// The turn belongs to no thread from now on.
+    /// Stops associating the turn with the current thread, so that the guard can move between threads.
     pub(super) fn detach_turn(&self) {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(Turn::detach);
     }
 
+    /// Passes the turn to the next waiting thread and frees the share. Later calls do nothing.
     pub(super) fn end(&self) {
         if self.turn.lock().unwrap_or_else(PoisonError::into_inner).take().is_some() {
             *self.capacity.free.lock().unwrap_or_else(PoisonError::into_inner) += 1;

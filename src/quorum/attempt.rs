@@ -1,5 +1,5 @@
-//! One attempt at the lock: sends the requests of the [protocol](super::protocol) to the nodes, and collects their
-//! responses.
+//! One attempt to acquire a lock. The attempt sends the commands of the [protocol](super::protocol) to the nodes'
+//! worker threads, and passes their replies back to the protocol.
 
 use std::{
     sync::{Arc, Weak},
@@ -31,9 +31,11 @@ use crate::{
     time::Deadline,
 };
 
-/// How long a release waits for more confirmations than it needs.
+/// How long a release waits for a further reply before it continues without the confirmations that it does not need.
 const RELEASE_GRACE: Duration = Duration::from_millis(20);
 
+/// One try to acquire the lock on a majority of the nodes. If it succeeds, the `QuorumGuard` keeps the attempt, and
+/// uses it to borrow a connection for the closure and to release the lock.
 pub(super) struct Attempt<M>
 where
     M: ManageConnection,
@@ -43,19 +45,23 @@ where
     shared: Arc<Shared<M>>,
     workers: Workers<M>,
     protocol: Protocol,
+    /// One record per node, in the same order as `quorum.nodes`.
     records: Vec<NodeRecord>,
-    /// The closure is over.
+    /// Whether the section has ended. From then on, a successful release is reported as `NodeState::Confirmed`.
     is_ending: bool,
-    /// A transaction that the closure left open, on the connection of this node.
+    /// The node on which the closure left a transaction open, and the error that will report that transaction.
     left_open: Option<(usize, NamedLockError)>,
 }
 
-/// Why an attempt has ended without the lock. Nothing is held.
+/// The reason why an attempt ended without acquiring the lock. The attempt holds no lock on any node.
 pub(super) enum NotAcquired {
+    /// Another session held the lock until the deadline.
     TimedOut,
     /// Too few nodes could be used. The next attempt may succeed.
     TooFew,
+    /// The pool of the likely home node had no free connection. The next attempt may succeed.
     HomeIsFull,
+    /// The two nodes with these names are the same server.
     SameServer([String; 2]),
 }
 
@@ -86,7 +92,10 @@ where
         }
     }
 
-    /// Acquires the lock, or what is enough of it.
+    /// Runs the protocol until the lock is held on enough nodes, and then begins the section.
+    ///
+    /// If `waits_for_home` is set and the home node's pool is full, this returns `HomeIsFull` so that the caller can
+    /// retry. Otherwise the attempt continues without that node.
     pub(super) fn acquire(&mut self, waits_for_home: bool) -> Result<(), NotAcquired> {
         let mut step = self.protocol.start();
         loop {
@@ -112,7 +121,8 @@ where
         }
     }
 
-    /// The closure begins. The links of nodes that are not held try to acquire them, now and then.
+    /// Begins the section, with the nodes that granted the lock as its members. Every other node also gets a worker,
+    /// which periodically tries to acquire the lock there.
     fn begin(&mut self) {
         let held = self.protocol.held();
         self.shared.members.begin_section(held);
@@ -125,13 +135,15 @@ where
         NodeSet::first(self.records.len())
     }
 
-    /// Releases the lock, and says whether it was held until then.
+    /// Ends the section and releases the lock. Returns `Lost` if too few nodes confirm that the lock was held until
+    /// now, or else `TransactionLeftOpen` if the closure left a transaction open.
     pub(super) fn finish(&mut self) -> Result<(), QuorumError> {
         self.is_ending = true;
         let members = self.shared.members.end_section();
         self.update_member_states();
         for node in (self.all_nodes() - members).iter() {
-            // Releases what the session may hold nevertheless.
+            // This node does not count towards the majority, but its session may still hold the lock. A detached worker
+            // releases the lock before it exits.
             self.workers.detach(node);
         }
         let mut step = self.protocol.finish(members, self.left_open.as_ref().map(|(node, _)| *node));
@@ -149,7 +161,8 @@ where
         }
     }
 
-    /// Which nodes are members, and why others no longer are.
+    /// Copies the current membership into `records`, so that an error can report which nodes still hold the lock and
+    /// why the other nodes lost it.
     pub(super) fn update_member_states(&mut self) {
         let members = self.members().current();
         for node in members.iter() {
@@ -161,11 +174,11 @@ where
         }
     }
 
-    /// Lends the connection of the home, or of the next member if the home has just been lost, with the number of its
-    /// node.
+    /// Borrows the home node's connection from its worker, and returns the node's index with the connection's guard. If
+    /// the home fails, this tries the next suitable member. Returns `None` if the lock is lost.
     ///
-    /// While the lock was waited for, or held, another server may have been promoted. So if what is known of a node is
-    /// old, the node is queried again before its connection is lent.
+    /// Another server may have been promoted to primary since the attempt connected. So if a node's cached server info
+    /// is stale, its worker reads the info again, and the home is chosen anew.
     pub(super) fn lend(&mut self) -> Option<(usize, Box<NodeGuard<M>>)> {
         let mut fresh: NodeSet = self.all_nodes().iter().filter(|node| self.records[*node].has_fresh_info()).collect();
         while let Some(node) = self.home(fresh) {
@@ -181,7 +194,8 @@ where
                         _ => "no response in time".to_owned(),
                     };
                     self.shared.members.remove_node(node, reason);
-                    // Perhaps it is back before the end. Its thread is not, if a hook of the application has panicked.
+                    // The node may recover before the section ends, so start a new worker for it. The old worker can't
+                    // be reused, because it has exited if one of the application's hooks panicked.
                     self.workers.stop(node);
                     self.workers.spawn_if_missing(node);
                     continue;
@@ -197,13 +211,15 @@ where
         None
     }
 
+    /// Returns a connection that [`lend`](Self::lend) borrowed to its worker, and records whether the closure left a
+    /// transaction open on it.
     pub(super) fn take_back(&mut self, node: usize, mut guard: Box<NodeGuard<M>>, has_panicked: bool) {
         match guard.transaction_left_open() {
             Some(error) => self.left_open = Some((node, error)),
             None => self.left_open = self.left_open.take().filter(|(open_on, _)| *open_on != node),
         }
         if has_panicked {
-            // Who knows what the closure has left there.
+            // The closure panicked, so the connection is in an unknown state and must not be reused.
             status::mark_broken(&mut **guard);
         }
         self.workers.give_back(node, guard);
@@ -225,7 +241,10 @@ where
         self.quorum.nodes[node].name.clone()
     }
 
-    /// Whether a node that would be the home, or might be, had no free connection.
+    /// Returns whether the likely home node had no free connection in its pool.
+    ///
+    /// If no home is configured, the home is the first writable node. A node with a full pool could not be queried, so
+    /// this assumes that it is writable.
     fn is_home_full(&self) -> bool {
         let is_full = |record: &NodeRecord| record.state == pool_is_full();
         let may_be_home = |record: &&NodeRecord| {
@@ -242,13 +261,16 @@ where
         &self.shared.members
     }
 
-    /// The names of the nodes that hold the lock.
+    /// Returns the names of the nodes that count as holding the lock.
     pub(super) fn member_names(&self) -> Vec<&str> {
         self.members().current().iter().map(|node| self.quorum.nodes[node].name.as_str()).collect()
     }
 
-    /// The node whose connection the closure gets: the one that was chosen, or else the first on which it can write. If
-    /// that is none of the nodes that are `known`, one that may be.
+    /// Chooses the home, which is the member whose connection the closure gets. Returns `None` if the lock is lost.
+    ///
+    /// The first choice is [`preferred_home`](Self::preferred_home), and the second is the first writable member. If no
+    /// member is known to be writable, this picks a member outside `fresh`, because its server info is stale and it may
+    /// have been promoted since. The last resort is the first member.
     fn home(&self, fresh: NodeSet) -> Option<usize> {
         let current = self.members().current();
         let can_write = |node: &usize| self.records[*node].server_info.as_ref().is_some_and(|info| !info.is_read_only);
@@ -257,20 +279,21 @@ where
         home.filter(|_| self.quorum.rules.is_enough(current))
     }
 
-    /// The node on which the closure has left a transaction open, or else the one that the caller chose.
+    /// Returns the node on which the closure left a transaction open, or else the configured home. A node that is no
+    /// longer a member is skipped.
     fn preferred_home(&self) -> Option<usize> {
         let current = self.members().current();
         let open = self.left_open.as_ref().map(|(node, _)| *node);
         [open, self.quorum.home].into_iter().flatten().find(|node| current.contains(*node))
     }
 
-    /// After a timeout: what each node says about the lock.
+    /// Queries each connected node for the lock's holder, and returns the reports for a `Timeout` error.
     pub(super) fn describe(&mut self) -> Vec<NodeReport> {
         let due = Instant::now() + self.quorum.answer_within;
         for node in self.all_nodes().iter() {
             if self.records[node].server_info.is_some() && self.workers.has_worker(node) {
                 self.workers.request(node, Task::Describe, Some(due));
-                // Until it says otherwise.
+                // Report the node as silent unless a reply overwrites this state below.
                 self.records[node].state = NodeState::Silent;
             }
         }
@@ -293,11 +316,12 @@ where
         find_same_server(&self.quorum.nodes, &incarnations).map_or(Ok(()), |nodes| Err(NotAcquired::SameServer(nodes)))
     }
 
-    /// Sends the order to the nodes at once, and collects responses until the protocol has its next step.
+    /// Sends `command` to all of `nodes` at once, and collects their replies until the protocol returns its next step.
     fn send(&mut self, command: Command, nodes: NodeSet) -> Step {
         let now = Instant::now();
         let due = match command {
-            // Also after the deadline, a node has its response time limit.
+            // The server may wait until the deadline, and then needs time to respond. Allow `answer_within` for that
+            // response, even if the deadline has already passed.
             Command::Wait => {
                 let waits_until = self.shared.deadline.instant().map(|deadline| deadline.max(now));
                 waits_until.and_then(|until| until.checked_add(self.quorum.answer_within))
@@ -321,9 +345,13 @@ where
         }
     }
 
+    /// Passes the workers' replies to the protocol until it returns its next step. A node that does not reply in time
+    /// counts as failed.
     fn collect_replies(&mut self, command: Command) -> Step {
         let mut uses_grace_period = command == Command::Release;
         loop {
+            // Wake up before the replies are due in two cases. While waiting for the lock, check periodically that the
+            // server is alive. While releasing, see whether the missing replies are needed at all.
             let wake_at = match command {
                 Command::Wait => Some(Instant::now() + self.quorum.answer_within),
                 _ => uses_grace_period.then(|| Instant::now() + RELEASE_GRACE),
@@ -335,8 +363,8 @@ where
                     self.handle_reply(node, reply)
                 }
                 None if !self.workers.overdue().is_empty() => self.time_out(self.workers.overdue()),
-                // A connection that waits for the lock can't be told from one whose server is silent, but by other
-                // connections.
+                // No reply has arrived, either because the lock is still busy or because the server is frozen. Only a
+                // second connection can tell which, so rely on the node's probe.
                 None if command == Command::Wait => {
                     let pending = self.protocol.pending().iter();
                     self.time_out(pending.filter(|node| !self.quorum.nodes[*node].seems_alive()).collect())
@@ -352,6 +380,7 @@ where
         }
     }
 
+    /// Records a worker's reply and passes it to the protocol. Returns the next step if this reply completes the round.
     fn handle_reply(&mut self, node: usize, reply: Reply<M>) -> Option<Step> {
         let record = &mut self.records[node];
         let response = match reply {
@@ -369,7 +398,8 @@ where
                 Response::Busy
             }
             Reply::Released { left_open } => {
-                // A connection that is marked broken only looked as if a transaction were open.
+                // `take_back` also suspects an open transaction if the connection is merely marked as broken. If the
+                // release found no transaction on this node, discard that error.
                 self.left_open = self.left_open.take().filter(|(open_on, _)| left_open || *open_on != node);
                 record.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Response::Done
@@ -384,7 +414,8 @@ where
         self.protocol.on_response(node, response)
     }
 
-    /// These nodes are out, unless their responses have come at the last moment.
+    /// Stops waiting for `nodes`, marks them as down, and reports them to the protocol as failed. If a node's reply
+    /// arrived at the last moment, that reply is handled normally instead.
     fn time_out(&mut self, nodes: NodeSet) -> Option<Step> {
         let mut step = None;
         for node in nodes.iter() {

@@ -1,4 +1,4 @@
-//! The nodes of a quorum, and its options.
+//! The builder that configures and validates a quorum.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,11 +9,12 @@ use super::{
 };
 use crate::{driver::connection::AnyConnection, queue::line::Queue};
 
-/// The nodes of a [`Quorum`], and its options.
+/// A builder that collects the nodes and options of a [`Quorum`].
 #[must_use = "nodes do nothing without `build`"]
 pub struct QuorumBuilder<M: ManageConnection> {
     nodes: Vec<(String, Pool<M>)>,
     home: Option<String>,
+    /// Whether `home` was set by `required_home`.
     is_required: bool,
     answer_within: Duration,
 }
@@ -27,43 +28,45 @@ where
         Self { nodes: Vec::new(), home: None, is_required: false, answer_within: Quorum::<M>::DEFAULT_ANSWER_WITHIN }
     }
 
-    /// Adds a node: a server with this name, and a pool that leads to it.
+    /// Adds a node, given its name and a pool of connections to its server.
     ///
-    /// All programs must give the same names to the same servers. The names decide the order in which nodes are
-    /// queried.
+    /// All programs must give the same names to the same servers, because the names determine the order in which the
+    /// nodes are locked.
     ///
-    /// A section needs a connection of each pool while it waits for the lock and while it holds it, and now and then
-    /// another one of its home, and of a node that it waits for. So each pool must be larger than the number of
-    /// sections, over different locks, that wait or run at once.
+    /// A section uses one connection from each pool while it waits for the lock and while it holds the lock. It
+    /// periodically needs a second connection to check its [home](Self::home), or a node on which it is waiting. So
+    /// make each pool larger than the number of different locks that this process waits for or holds at the same time.
     ///
-    /// During an outage, r2d2 itself pauses between its tries to connect, for up to half of the pool's
-    /// `connection_timeout`, by default 15 seconds. Shorten that if a node is to be used again sooner.
+    /// During an outage, r2d2 pauses between its attempts to connect. A pause lasts up to half of the pool's
+    /// `connection_timeout`, which makes 15 seconds by default. Shorten `connection_timeout` if you want a recovered
+    /// node to be used again sooner.
     pub fn node(mut self, name: impl Into<String>, pool: Pool<M>) -> Self {
         self.nodes.push((name.into(), pool));
         self
     }
 
-    /// Sets the node on whose connection closures run, if it is held.
+    /// Sets the preferred *home*, which is the node whose connection the closure receives. If the lock is not held on
+    /// this node, the default applies.
     ///
-    /// Defaults to the first node that is held and not read-only, in the order of the names.
+    /// By default, the home is the first node, in order of name, that holds the lock and is not read-only.
     pub fn home(mut self, name: impl Into<String>) -> Self {
         (self.home, self.is_required) = (Some(name.into()), false);
         self
     }
 
-    /// Sets the node on whose connection closures run. A lock must be held on it, besides a majority.
+    /// Sets the node whose connection the closure receives, and requires every majority to include this node.
     ///
-    /// If it is the same in all programs, and all that a lock protects is on this server, then `Ok` means what it means
-    /// for one server, also beside sections that end as [`Lost`](super::QuorumError::Lost). But without this server,
-    /// there is no lock.
+    /// Suppose that all programs require the same home, and that all data that the lock protects is on that server.
+    /// Then `Ok` gives the same guarantee as a single-server lock, even against sections that end as
+    /// [`Lost`](super::QuorumError::Lost). The drawback is that nobody can acquire the lock while that server is
+    /// unavailable.
     pub fn required_home(mut self, name: impl Into<String>) -> Self {
         (self.home, self.is_required) = (Some(name.into()), true);
         self
     }
 
-    /// Sets how long a node may take for each response: to a connection, an acquire that does not wait, and a release.
-    /// A node that takes longer counts as silent. The section continues without it. Later sections leave it out until
-    /// it responds again.
+    /// Sets how long a node may take to provide a connection, to acquire a lock without waiting, or to release a lock.
+    /// If a node takes longer, the section continues without it. Later sections skip the node until it responds again.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {
@@ -75,8 +78,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`InvalidQuorum`] if there are fewer than three nodes or more than 64, if two have the same name, if the
-    /// home is none of them, or if the response time limit is not from 1 millisecond to 1 hour.
+    /// Returns [`InvalidQuorum`] if there are fewer than 3 or more than 64 nodes, if two nodes have the same name, if
+    /// the home is not one of the nodes, or if `answer_within` is not between 1 millisecond and 1 hour.
     pub fn build(mut self) -> Result<Quorum<M>, InvalidQuorum> {
         const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
         if !TIMES.contains(&self.answer_within) {

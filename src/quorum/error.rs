@@ -10,21 +10,23 @@ use crate::{
 
 type Diesel = diesel::result::Error;
 
-/// The error of a section over a quorum: what happened to which lock on which nodes, and what to do.
+/// An error from a section on a [`Quorum`](super::Quorum). Its message says what happened to which lock on which nodes,
+/// and what to do about it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuorumError {
-    /// A quorum can't have this lock. No I/O took place.
+    /// A quorum does not support this kind of lock. No I/O took place.
     #[error(transparent)]
     Invalid(#[from] InvalidQuorum),
 
-    /// Two nodes are one server, so the quorum would be none. The closure has not run, and nothing is held.
+    /// Two nodes connect to the same server, so the quorum is misconfigured. The closure has not run, and no lock is
+    /// held.
     #[error("quorum refused: nodes `{first}` and `{second}` are one server; give each node a server of its own")]
     #[non_exhaustive]
     SameServer {
-        /// The name of a node.
+        /// The name of one of the two nodes.
         first: String,
-        /// The name of the other one.
+        /// The name of the other node.
         second: String,
     },
 
@@ -39,12 +41,12 @@ pub enum QuorumError {
         name: LockName,
         /// How long the section waited.
         waited: Duration,
-        /// What is known of each node right after the timeout. Empty if the time was up behind other threads of this
-        /// process.
+        /// The state of each node right after the timeout. The list is empty if the time ran out while the section was
+        /// still queued behind other threads of this process.
         nodes: Vec<NodeReport>,
     },
 
-    /// Not enough nodes could be used until the deadline. The closure has not run, and nothing is held.
+    /// Too few nodes were usable before the deadline. The closure has not run, and no lock is held.
     #[error(
         "named lock `{name}` needs {needed} nodes{}, and could not use them within {waited:.3?}{}: repair them, or wait longer",
         format_required(.required),
@@ -54,21 +56,21 @@ pub enum QuorumError {
     NoMajority {
         /// The lock.
         name: LockName,
-        /// How many nodes must be held.
+        /// The number of nodes on which the lock must be held.
         needed: usize,
-        /// The node that must be among them, if there is one.
+        /// The name of the [required home](super::QuorumBuilder::required_home), if one is set.
         required: Option<String>,
         /// How long the section waited.
         waited: Duration,
-        /// What is known of each node.
+        /// The last known state of each node.
         nodes: Vec<NodeReport>,
     },
 
-    /// The closure has run, but at its end too few nodes confirmed that they had been held to the end. Another section
-    /// may have run at the same time. A node that can't be reached may keep the lock for the [idle
-    /// limit](crate::NamedLock::idle_limit).
+    /// The closure has run, but afterwards too few nodes confirmed that they had held the lock the whole time. Another
+    /// section may have run at the same time. An unreachable node may keep the lock until the [idle
+    /// limit](crate::NamedLock::idle_limit) has passed.
     ///
-    /// Also returned by [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) if the lock is lost already.
+    /// [`QuorumGuard::with_conn`](super::QuorumGuard::with_conn) also returns this error if the lock is already lost.
     #[error(
         "named lock `{name}` was not held to the end on enough of its nodes{}{}: the closure has run, but another session may have held the lock \
          meanwhile; check what it wrote before you run it again",
@@ -79,16 +81,20 @@ pub enum QuorumError {
     Lost {
         /// The lock.
         name: LockName,
-        /// The node that must be among those that confirm, if there is one.
+        /// The name of the [required home](super::QuorumBuilder::required_home), if one is set. That node must be
+        /// among the nodes that confirm.
         required: Option<String>,
         /// Which nodes confirmed and which did not.
         nodes: Vec<NodeReport>,
     },
 
-    /// An error that does not depend on the number of nodes: an invalid name or idle limit, a section that waits for
-    /// itself ([`AlreadyHeld`](NamedLockError::AlreadyHeld), [`Deadlock`](NamedLockError::Deadlock)), a
-    /// [`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen), or the closure's own error of Diesel
-    /// ([`Database`](NamedLockError::Database)).
+    /// An error that is not specific to quorums. It is one of these:
+    ///
+    /// * The lock's name or idle limit is invalid.
+    /// * The section would wait for itself ([`AlreadyHeld`](NamedLockError::AlreadyHeld) or
+    ///   [`Deadlock`](NamedLockError::Deadlock)).
+    /// * The closure left a transaction open ([`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen)).
+    /// * The closure returned a Diesel error ([`Database`](NamedLockError::Database)).
     #[error(transparent)]
     Lock(NamedLockError),
 }
@@ -100,7 +106,7 @@ impl QuorumError {
         matches!(self, Self::Timeout { .. })
     }
 
-    /// Returns whether the closure has run: what to check before a retry.
+    /// Returns whether the closure has run. Check this before you retry.
     #[must_use]
     pub fn work_ran(&self) -> bool {
         match self {
@@ -121,35 +127,35 @@ impl QuorumError {
     }
 }
 
-/// What is known of one node.
+/// The name and last known state of one node, as listed in a [`QuorumError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeReport {
     /// The name of the node.
     pub node: String,
-    /// Its state.
+    /// The state of the node.
     pub state: NodeState,
 }
 
-/// The state of a node, for this lock.
+/// The state of one node with respect to the lock that the error is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
     /// Another session holds the lock.
     HeldBy(Box<SessionInfo>),
-    /// Another session holds the lock, and was not identified.
+    /// Another session holds the lock, but the quorum did not find out which session.
     Busy,
     /// No other session held the lock when the node was queried.
     Free,
-    /// It confirmed that the lock was held to the end.
+    /// The node confirmed that the lock was held until the end of the section.
     Confirmed,
-    /// It can't be used, or did not confirm, for this reason.
+    /// The node is unusable, or did not confirm that the lock was held. The string gives the reason.
     Failed(String),
-    /// It did not respond in time.
+    /// The node did not respond in time.
     Silent,
-    /// It granted the lock, and is not known to be lost.
+    /// The node granted the lock, and no loss has been detected since.
     Held,
-    /// The lock was not requested there.
+    /// The lock was not requested on this node.
     NotAsked,
 }
 
@@ -173,7 +179,8 @@ fn format_required(required: &Option<String>) -> String {
     required.as_ref().map_or_else(String::new, |node| format!(", `{node}` among them"))
 }
 
-/// Without nodes, the time was up in the queue of this process.
+/// Formats the node reports of a `Timeout`. An empty list means that the time ran out in this process's queue, so the
+/// message says that instead.
 fn format_reports_or_queue(nodes: &[NodeReport]) -> String {
     if nodes.is_empty() { " behind other threads of this process".to_owned() } else { format_reports(nodes) }
 }
@@ -182,7 +189,8 @@ fn format_reports(nodes: &[NodeReport]) -> String {
     nodes.iter().map(|node| format!("; {node}")).collect()
 }
 
-/// Why a node failed. What else the error says is not true of the whole.
+/// Returns the cause of one node's error, for use in a [`NodeReport`]. The error's full message describes a
+/// single-server lock, and would be wrong for the quorum as a whole.
 pub(super) fn failure_reason(error: &NamedLockError) -> String {
     match error {
         NamedLockError::Lost { connection_id, source: Some(source), .. } => {
@@ -198,23 +206,23 @@ pub(super) fn no_longer_held(connection_id: ConnectionId) -> String {
     format!("connection {connection_id} did not hold the lock any more")
 }
 
-/// The error of a quorum that can't exist, or of a lock that it can't have. No I/O took place.
+/// The error for an invalid quorum configuration, or for a lock that a quorum does not support. No I/O took place.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidQuorum {
-    /// Too few nodes, or too many.
+    /// The quorum has fewer than 3 or more than 64 nodes.
     #[error("invalid number of nodes {0}: must be from 3 to 64, because a quorum of two survives no failure")]
     NodeCount(usize),
     /// Two nodes have the same name.
     #[error("two nodes of the quorum have the name `{}`: give each node its own", excerpt(.0))]
     SameName(String),
-    /// There is no node of the name that was given to `home` or `required_home`.
+    /// The name that was passed to `home` or `required_home` is not the name of a node.
     #[error("the home `{}` is not a node of the quorum: use the name of a node", excerpt(.0))]
     UnknownHome(String),
-    /// The response time limit is zero or too long.
+    /// `answer_within` is shorter than 1 millisecond or longer than 1 hour.
     #[error("invalid `answer_within` {0:?}: must be from 1 millisecond to 1 hour")]
     AnswerWithin(Duration),
-    /// The lock is one over several names, a permit, shared, or reentrant.
+    /// The lock has several names, or is a permit, a shared lock or a reentrant lock.
     #[error("lock `{0}` can't be held by a quorum: use a `NamedLock` with one name, without `reentrant()`")]
     UnsupportedLock(LockName),
 }
@@ -225,15 +233,17 @@ impl From<NamedLockError> for QuorumError {
     }
 }
 
-/// For `?` in the closure. An error of this crate inside Diesel's error becomes itself again.
+/// Lets the closure use `?` on Diesel's results. If the Diesel error wraps an error of this crate, the conversion
+/// unwraps the original error.
 impl From<Diesel> for QuorumError {
     fn from(error: Diesel) -> Self {
         recover(error, |error| Self::Lock(error.into()))
     }
 }
 
-/// For code that returns Diesel's error. Every error that was not Diesel's is put into a
-/// [`QueryBuilderError`](diesel::result::Error::QueryBuilderError), from which `?` into a [`QuorumError`] recovers it.
+/// Lets you use a quorum in a function that returns Diesel's error type. An error that did not come from Diesel is
+/// wrapped in a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError). Converting the result back to a
+/// [`QuorumError`] recovers the original error.
 impl From<QuorumError> for Diesel {
     fn from(error: QuorumError) -> Self {
         match error {

@@ -1,4 +1,4 @@
-//! The guard of a quorum: a value that holds a lock on a majority of nodes.
+//! The guard that holds a quorum's lock, and the handle that watches for the loss of that lock.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -13,14 +13,14 @@ use crate::{driver::connection::AnyConnection, name::LockName, section::log_line
 
 /// A guard that holds a lock on a majority of the nodes of a [`Quorum`](super::Quorum).
 ///
-/// Returned by [`Quorum::acquire`](super::Quorum::acquire). A thread for each node keeps its session alive, and checks
-/// three times in each [idle limit](crate::NamedLock::idle_limit) whether it still holds the lock. The guard may move
-/// between threads.
+/// [`Quorum::acquire`](super::Quorum::acquire) returns this guard. For each node, a background thread keeps the session
+/// alive, and checks three times per [idle limit](crate::NamedLock::idle_limit) that the session still holds the lock.
+/// You can move the guard to another thread.
 ///
 /// # When it is dropped
 ///
-/// The lock is released as by [`release`](Self::release), even if a panic drops the guard. Errors, which nobody can
-/// receive then, are logged at `warn`.
+/// Dropping the guard releases the lock as [`release`](Self::release) does, even during a panic. Errors can't be
+/// returned from `drop`, so they are logged at `warn`.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct QuorumGuard<M>
 where
@@ -28,7 +28,7 @@ where
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
     attempt: Attempt<M>,
-    /// `None` once it is released.
+    /// The section's turn in the queue and its share of the pools, or `None` once the lock is released.
     admission: Option<Arc<Admission>>,
 }
 
@@ -41,29 +41,32 @@ where
         Self { attempt, admission: Some(admission) }
     }
 
-    /// The turn belongs to no thread from now on.
+    /// Stops associating the section's turn in the queue with the current thread, so that the guard can move between
+    /// threads.
     pub(super) fn detach_turn(&self) {
         self.admission.iter().for_each(|admission| admission.detach_turn());
     }
 
-    /// Runs `work` on the connection of the home, whose session is one of those that hold the lock.
+    /// Runs `work` on the connection to the [home node](super::Quorum#the-connection). The session of that connection
+    /// is one of the sessions that hold the lock.
     ///
-    /// If another server was promoted since the last call, the home is another one than before, unless a transaction is
-    /// open on the connection.
+    /// If another server was promoted since the last call, the home may be a different node than before. A promotion
+    /// does not change the home while a transaction is open on its connection.
     ///
-    /// The session is not kept alive while `work` runs; another connection only checks that it holds the lock. Wrap any
-    /// computation that outlasts the [idle limit](crate::NamedLock::idle_limit) in
-    /// [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
+    /// The guard can't keep the home's session alive while `work` runs. It only checks from another connection that the
+    /// session still holds the lock. Wrap any computation that outlasts the [idle limit](crate::NamedLock::idle_limit)
+    /// in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
     ///
     /// # Errors
     ///
-    /// Returns [`QuorumError::Lost`] if the lock is lost. This `work` has not run, but what ran under the guard before
-    /// may not have been alone.
+    /// Returns [`QuorumError::Lost`] without running `work` if the lock is lost. In that case, code that ran earlier
+    /// under this guard may have overlapped with another holder.
     pub fn with_conn<T>(&mut self, work: impl FnOnce(&mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         self.with_home(|_, conn| work(conn))
     }
 
-    /// Like [`with_conn`](Self::with_conn), and `work` also gets the name of the node that the connection leads to.
+    /// Runs `work` as [`with_conn`](Self::with_conn) does, and also passes it the name of the node that the connection
+    /// belongs to.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, r2d2::ConnectionManager};
@@ -80,7 +83,8 @@ where
         self.lend_to(|home, guard| work(home, guard)).ok_or_else(|| self.attempt.lost())
     }
 
-    /// `None`: the lock is lost.
+    /// Runs `work` with the home node's name and connection, and returns the connection to its worker even if `work`
+    /// panics. Returns `None` without running `work` if the lock is lost.
     fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
             self.attempt.update_member_states();
@@ -95,7 +99,7 @@ where
         Some(value)
     }
 
-    /// Runs `work` as the only one, and releases the lock.
+    /// Runs `work` as the entire section, and then releases the lock.
     pub(super) fn run<T, E>(mut self, work: impl FnOnce(&mut PooledConnection<M>) -> Result<T, E>) -> Result<T, E>
     where
         E: From<QuorumError>,
@@ -106,7 +110,8 @@ where
             result
         };
         let Some(value) = self.lend_to(work) else {
-            // Nothing has run.
+            // The lock was lost before `work` could start. Return `NoMajority`, because `Lost` would tell the caller
+            // that the closure has run.
             let error = self.attempt.no_majority();
             let _ = self.finish();
             return Err(error.into());
@@ -121,27 +126,28 @@ where
         }
     }
 
-    /// Returns whether the lock is known to be lost: so many nodes are that the rest is no majority. Once `true`, it
-    /// stays `true`, and the release returns [`QuorumError::Lost`].
+    /// Returns whether the lock is known to be lost. The lock is lost when fewer than a majority of the nodes still
+    /// hold it, or when the required home no longer holds it. Once this method has returned `true`, it always returns
+    /// `true`, and [`release`](Self::release) returns [`QuorumError::Lost`].
     ///
-    /// Does no I/O. A session that was killed is noticed within a third of the [idle
-    /// limit](crate::NamedLock::idle_limit), and a node that is silent within two thirds.
+    /// This method does no I/O. The background threads notice a killed session within a third of the [idle
+    /// limit](crate::NamedLock::idle_limit), and an unresponsive node within two thirds of it.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.attempt.members().is_lost()
     }
 
-    /// Returns a handle that says the same, for other threads and for closures.
+    /// Returns a handle with which other threads and closures can check whether the lock is lost.
     #[must_use]
     pub fn watch(&self) -> QuorumWatch {
         QuorumWatch(self.attempt.members().clone())
     }
 
-    /// Returns the names of the nodes that count as held, as far as is known.
+    /// Returns the names of the nodes that currently count as holding the lock, according to the latest checks.
     ///
-    /// A node that was lost, or could not be used at first, counts again when it has been acquired and a majority of
-    /// the others has confirmed since then that they still hold the lock. That takes one or two thirds of the idle
-    /// limit.
+    /// The guard keeps trying to acquire the lock on nodes that lost it or were unusable at the start. After such a
+    /// node grants the lock, a majority of the nodes must confirm that they still hold the lock before the new node
+    /// counts. This takes one or two thirds of the idle limit.
     #[must_use]
     pub fn nodes(&self) -> Vec<&str> {
         self.attempt.member_names()
@@ -153,13 +159,14 @@ where
         self.attempt.name()
     }
 
-    /// Rolls back what is open, and releases the lock on all nodes, confirmed by a majority.
+    /// Rolls back any open transaction, releases the lock on all nodes, and waits until a majority has confirmed the
+    /// release.
     ///
     /// # Errors
     ///
-    /// Returns [`QuorumError::Lost`] if fewer nodes confirm that they were held to the end, and
-    /// [`TransactionLeftOpen`](crate::NamedLockError::TransactionLeftOpen) if a transaction was open, which was rolled
-    /// back.
+    /// Returns [`QuorumError::Lost`] if too few nodes confirm that they held the lock until now. Returns
+    /// [`TransactionLeftOpen`](crate::NamedLockError::TransactionLeftOpen) if a transaction was still open and had to
+    /// be rolled back.
     pub fn release(mut self) -> Result<(), QuorumError> {
         self.finish()
     }
@@ -173,19 +180,19 @@ where
     }
 }
 
-/// A handle that says whether the lock of a [`QuorumGuard`] is lost. Cheap to clone. Once the guard is released or
-/// dropped, its lock counts as lost.
+/// A handle that reports whether the lock of a [`QuorumGuard`] is lost. The handle is cheap to clone. Once the guard is
+/// released or dropped, the handle reports the lock as lost.
 #[derive(Clone)]
 pub struct QuorumWatch(Arc<MemberTracker>);
 
 impl QuorumWatch {
-    /// Returns whether the lock is known to be lost: see [`QuorumGuard::is_lost`].
+    /// Returns whether the lock is known to be lost. See [`QuorumGuard::is_lost`].
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.0.is_lost()
     }
 
-    /// Waits for at most `timeout` until the lock is known to be lost. Returns whether it is.
+    /// Blocks until the lock is known to be lost, or until `timeout` has passed. Returns `true` if the lock is lost.
     pub fn lost(&self, timeout: Duration) -> bool {
         self.0.wait_until_lost(timeout)
     }

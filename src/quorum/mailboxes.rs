@@ -1,4 +1,4 @@
-//! Responses that are awaited for a limited time only.
+//! Mailboxes that carry replies from the worker threads to an attempt, which may stop waiting for a reply at any time.
 
 use std::{
     mem,
@@ -6,30 +6,35 @@ use std::{
     time::Instant,
 };
 
-/// A slot for the responses of each thread, of which at most one is awaited.
+/// One mailbox per worker thread. Each mailbox holds at most one reply.
 ///
-/// A response may hold a lock. So if nobody awaits it any more, it goes back to the thread that has it, which may
-/// block.
+/// A reply may contain a lock guard, and dropping a guard can block on the server. So if the attempt has stopped
+/// waiting, [`deliver`](Self::deliver) gives the reply back to the worker, whose thread is allowed to block.
 pub(super) struct Mailboxes<R> {
     states: Mutex<Vec<Mailbox<R>>>,
     delivered: Condvar,
 }
 
 enum Mailbox<R> {
+    /// No reply is expected.
     Idle,
+    /// The attempt has sent a task and is waiting for the reply.
     Awaited,
+    /// The reply has arrived, and the attempt has not taken it yet.
     Delivered(R),
+    /// The attempt has stopped waiting, but the worker has not exited yet.
     Detached,
-    /// Its thread has ended.
+    /// The worker has exited.
     Closed,
 }
 
-/// What became of a response that is not awaited any more.
+/// The outcome of [`Mailboxes::stop_waiting`].
 pub(super) enum LateReply<R> {
-    /// It has come at the last moment.
+    /// The reply arrived at the last moment.
     Arrived(R),
-    /// Its thread still works on it.
+    /// The worker has not replied yet, and is now detached.
     Detached,
+    /// The worker has already exited without replying.
     Closed,
 }
 
@@ -38,14 +43,14 @@ impl<R> Mailboxes<R> {
         Self { states: Mutex::new(Vec::new()), delivered: Condvar::new() }
     }
 
-    /// A slot for another thread.
+    /// Adds a mailbox for a new worker, and returns its index. Indices are never reused.
     pub(super) fn open(&self) -> usize {
         let mut mailboxes = self.lock();
         mailboxes.push(Mailbox::Idle);
         mailboxes.len() - 1
     }
 
-    /// Returns `false` if there will be none, because the thread has ended.
+    /// Marks the mailbox as awaiting a reply. Returns `false` if no reply can come, because the worker has exited.
     pub(super) fn expect(&self, mailbox: usize) -> bool {
         let mailbox = &mut self.lock()[mailbox];
         let is_open = !matches!(mailbox, Mailbox::Closed);
@@ -59,7 +64,7 @@ impl<R> Mailboxes<R> {
         matches!(self.lock()[mailbox], Mailbox::Detached)
     }
 
-    /// Returns the response if it is not awaited any more.
+    /// Puts a reply into the mailbox. If the attempt is not waiting for a reply, this returns the reply as the error.
     pub(super) fn deliver(&self, mailbox: usize, reply: R) -> Result<(), R> {
         let mailbox = &mut self.lock()[mailbox];
         if !matches!(mailbox, Mailbox::Awaited) {
@@ -70,7 +75,8 @@ impl<R> Mailboxes<R> {
         Ok(())
     }
 
-    /// Waits for any response, and returns it with its slot. `None`: there is none until then.
+    /// Waits for a reply in any mailbox, and returns the mailbox's index with the reply. Returns `None` if no reply
+    /// arrives before `until`.
     pub(super) fn next_reply(&self, until: Option<Instant>) -> Option<(usize, R)> {
         let mut mailboxes = self.lock();
         loop {
@@ -91,7 +97,8 @@ impl<R> Mailboxes<R> {
         }
     }
 
-    /// The response is not awaited any more.
+    /// Stops waiting for a reply in this mailbox. If the worker is still running and has not replied, it is marked as
+    /// detached.
     pub(super) fn stop_waiting(&self, mailbox: usize) -> LateReply<R> {
         let mailbox = &mut self.lock()[mailbox];
         match mailbox.take() {
@@ -104,7 +111,8 @@ impl<R> Mailboxes<R> {
         }
     }
 
-    /// The thread ends. Returns whether its response was abandoned.
+    /// Records that the worker is exiting, and returns whether it had been detached. A reply that was already delivered
+    /// stays in the mailbox.
     pub(super) fn close(&self, mailbox: usize) -> bool {
         let mailbox = &mut self.lock()[mailbox];
         let was_detached = matches!(mailbox, Mailbox::Detached);
@@ -120,6 +128,7 @@ impl<R> Mailboxes<R> {
 }
 
 impl<R> Mailbox<R> {
+    /// Takes the delivered reply, if there is one. Any other state is left unchanged.
     fn take(&mut self) -> Option<R> {
         match mem::replace(self, Self::Idle) {
             Self::Delivered(reply) => Some(reply),

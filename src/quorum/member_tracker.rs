@@ -1,4 +1,4 @@
-//! The members of a lock, for all threads of a section.
+//! A thread-safe wrapper around [`Membership`], which also removes nodes that have been silent for too long.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
@@ -7,32 +7,40 @@ use std::{
 
 use super::{membership::Membership, node_set::NodeSet, protocol::Rules};
 
-/// The nodes that hold the lock, as far as is known.
+/// Tracks the *members* of a section, which are the nodes that count as holding its lock. The worker threads report the
+/// results of their checks here, and the guard and its watches read whether the lock is lost.
 pub(super) struct MemberTracker {
     rules: Rules,
     state: Mutex<State>,
+    /// Wakes the threads in `wait_until_lost` when a node reports a loss or the lock is released.
     lost_signal: Condvar,
 }
 
+/// The mutable state of a [`MemberTracker`]. Each `Vec` has one element per node.
 struct State {
-    /// `None` before the closure begins.
+    /// The members and candidates. This is `None` before the section begins and after the lock is released.
     membership: Option<Membership<Instant>>,
-    /// The closure is over. Nothing changes any more.
+    /// Whether the section has ended or forfeited its lock. In both cases, the set of members is frozen.
     has_ended: bool,
+    /// Whether [`MemberTracker::forfeit_lock`] has told the workers to release the lock.
     is_forfeited: bool,
-    /// Those that are lost before the closure begins.
+    /// The nodes that lost the lock before the section began, and so must not become initial members.
     lost_before_section: NodeSet,
-    /// A member that was silent for longer is lost.
+    /// How long after its `last_contact` each member counts as lost.
     max_silence: Vec<Duration>,
-    /// When each node granted the lock, or when the last successful query was sent.
+    /// The start of each node's current silence. This is when the node granted the lock, when its last successful
+    /// check was sent, or when `reset_silence` was called.
     last_contact: Vec<Instant>,
-    /// Why each node was lost. `None`: it is not, or it was silent.
+    /// The reason why each node lost the lock. An element is `None` if the node is not lost, or if it was lost only
+    /// because it was silent.
     loss_reasons: Vec<Option<String>>,
-    /// The thread of each node that is listened to.
+    /// The mailbox index of each node's current worker. Reports from any other worker are ignored, because they are
+    /// about a session that the attempt no longer uses.
     current_workers: Vec<Option<usize>>,
 }
 
-/// A thread that speaks of a node.
+/// Identifies the worker thread that makes a report. A node can have several workers in succession, and the index of
+/// the worker's mailbox tells them apart.
 #[derive(Clone, Copy)]
 pub(super) struct WorkerId {
     pub(super) node: usize,
@@ -58,13 +66,14 @@ impl MemberTracker {
         Self { rules, state: Mutex::new(state), lost_signal: Condvar::new() }
     }
 
-    /// From now on, what this thread says of the node counts, and what another one says does not. `None`: nobody is
-    /// heard.
+    /// Accepts reports about `node` only from the worker with this mailbox from now on. If `mailbox` is `None`, the
+    /// reports of all workers about the node are ignored.
     pub(super) fn set_current_worker(&self, node: usize, mailbox: Option<usize>) {
         self.lock().current_workers[node] = mailbox;
     }
 
-    /// Sets how long the session on this node may be silent. It may have shorter timeouts than the session before.
+    /// Sets how long the worker's session may be silent before its node counts as lost. Each new session sets this
+    /// again, because it may have shorter timeouts than the previous session.
     pub(super) fn set_max_silence(&self, WorkerId { node, mailbox }: WorkerId, time: Duration) {
         let mut state = self.lock();
         if state.current_workers[node] == Some(mailbox) {
@@ -72,18 +81,19 @@ impl MemberTracker {
         }
     }
 
-    /// The node has granted the lock, before the closure begins.
+    /// Records that the node granted the lock before the section began. The node's silence is measured from now.
     pub(super) fn record_initial_grant(&self, node: usize) {
         self.lock().last_contact[node] = Instant::now();
     }
 
-    /// The closure begins.
+    /// Begins the section with these nodes as its members, except for any that have already lost the lock.
     pub(super) fn begin_section(&self, members: NodeSet) {
         let mut state = self.lock();
         state.membership = Some(Membership::new(self.rules, members - state.lost_before_section));
     }
 
-    /// The closure is over. From now on, no session may take the place of one that is lost. Returns the members.
+    /// Freezes the set of members at the end of the section, and returns it. From now on, a new session can't replace a
+    /// session that loses its lock.
     pub(super) fn end_section(&self) -> NodeSet {
         let mut state = self.lock();
         let members = state.current();
@@ -91,7 +101,7 @@ impl MemberTracker {
         members
     }
 
-    /// The lock is released.
+    /// Records that the lock was released, so that every `QuorumWatch` reports it as lost.
     pub(super) fn mark_released(&self) {
         self.lock().membership = None;
         self.lost_signal.notify_all();
@@ -101,7 +111,8 @@ impl MemberTracker {
         self.lock().running_membership().is_some()
     }
 
-    /// Another session has acquired the lock on this node, while the closure runs.
+    /// Records that the worker acquired the lock during the section. Its node becomes a candidate, which counts only
+    /// after enough members have confirmed their own locks.
     pub(super) fn add_candidate(&self, WorkerId { node, mailbox }: WorkerId) {
         let mut state = self.lock();
         let now = Instant::now();
@@ -111,27 +122,28 @@ impl MemberTracker {
         }
     }
 
-    /// The session has responded that it holds the lock, to a query that was sent at `sent`.
+    /// Records that the worker's session still held the lock, according to a query that was sent at `sent_at`.
     pub(super) fn record_confirmation(&self, WorkerId { node, mailbox }: WorkerId, sent_at: Instant) {
         let mut state = self.lock();
         if state.current_workers[node] != Some(mailbox) {
             return;
         }
         (state.last_contact[node], state.loss_reasons[node]) = (sent_at, None);
-        // One that is lost already by its silence must prove nothing.
+        // Remove the members that have been silent for too long first, so that their confirmations can't help a
+        // candidate to become a member.
         state.current();
         let Some(membership) = state.running_membership() else { return };
         if membership.is_member_or_candidate(node) {
             membership.record_confirmation(node, &sent_at);
         } else {
-            // It was silent for too long, and holds the lock nevertheless. That counts as if it had been acquired
-            // again.
+            // The node was removed for being silent, but its session still holds the lock. Treat this like a new grant,
+            // which the members must confirm before the node counts again.
             membership.add_candidate(node, Instant::now());
         }
     }
 
-    /// The session could not be queried, for a reason that says nothing about it. That proves nothing, but is no
-    /// silence either.
+    /// Restarts the node's silence timer after a check could not run for a harmless reason, such as a busy pool. The
+    /// node keeps its status, but this does not count as a confirmation for any candidate.
     pub(super) fn reset_silence(&self, WorkerId { node, mailbox }: WorkerId) {
         let mut state = self.lock();
         if state.current_workers[node] == Some(mailbox) {
@@ -139,12 +151,14 @@ impl MemberTracker {
         }
     }
 
+    /// Removes the worker's node because its session lost the lock. Does nothing if the worker has been replaced.
     pub(super) fn record_loss(&self, WorkerId { node, mailbox }: WorkerId, reason: String) {
         if self.lock().current_workers[node] == Some(mailbox) {
             self.remove_node(node, reason);
         }
     }
 
+    /// Removes the node from the members and candidates, regardless of which worker it has.
     pub(super) fn remove_node(&self, node: usize, reason: String) {
         let mut state = self.lock();
         state.loss_reasons[node] = Some(reason);
@@ -155,7 +169,8 @@ impl MemberTracker {
         self.lost_signal.notify_all();
     }
 
-    /// Gives up the lock on all nodes, whose threads then release it. Has no effect once the closure is over.
+    /// Declares the lock lost on all nodes. Each worker then releases its lock at its next periodic check. Does nothing
+    /// if the section has already ended.
     pub(super) fn forfeit_lock(&self, reason: String) {
         let mut state = self.lock();
         let Some(membership) = state.running_membership() else { return };
@@ -169,12 +184,12 @@ impl MemberTracker {
         self.lock().is_forfeited
     }
 
-    /// Why a node that is no member any more was lost.
+    /// Returns the reason why a former member was removed.
     pub(super) fn loss_reason(&self, node: usize) -> String {
         self.lock().loss_reasons[node].clone().unwrap_or_else(|| "no response for too long".to_owned())
     }
 
-    /// Those that are not lost.
+    /// Returns the current members, after removing any that have been silent for too long.
     pub(super) fn current(&self) -> NodeSet {
         self.lock().current()
     }
@@ -183,7 +198,7 @@ impl MemberTracker {
         !self.rules.is_enough(self.current())
     }
 
-    /// Waits until too few are left, for this time at most.
+    /// Blocks until too few members are left, or until `timeout` has passed. Returns whether the lock is lost.
     pub(super) fn wait_until_lost(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let mut state = self.lock();
@@ -194,6 +209,8 @@ impl MemberTracker {
             if is_lost || left.is_zero() {
                 return is_lost;
             }
+            // No thread sends a signal when a member has been silent for too long, so wake up at the earliest moment
+            // when that can happen.
             let time_until_lost =
                 |node: usize| state.max_silence[node].saturating_sub(state.last_contact[node].elapsed());
             let left = match state.has_ended {
@@ -210,11 +227,13 @@ impl MemberTracker {
 }
 
 impl State {
-    /// While the closure runs.
+    /// Returns the membership if the section is running. At any other time, the membership must not change.
     fn running_membership(&mut self) -> Option<&mut Membership<Instant>> {
         self.membership.as_mut().filter(|_| !self.has_ended)
     }
 
+    /// Removes the members that have been silent for too long, unless the section has ended, and returns the remaining
+    /// members.
     fn current(&mut self) -> NodeSet {
         let Some(membership) = &mut self.membership else { return NodeSet::default() };
         let is_silent = |node: &usize| !self.has_ended && self.last_contact[*node].elapsed() >= self.max_silence[*node];
@@ -340,7 +359,8 @@ mod tests {
         assert_eq!(members.current(), nodes([0, 2]));
     }
 
-    /// Otherwise, the release of another session could confirm what that one has not held.
+    /// If a new session could replace a member after the section, its release would count as a confirmation, although
+    /// that session did not hold the lock during the section.
     #[test]
     fn members_do_not_change_after_the_section_has_ended() {
         let members = three_members(FOREVER);

@@ -1,4 +1,4 @@
-//! What an attempt and the workers of its nodes exchange and share.
+//! The messages between an attempt and its worker threads, and the state that they share.
 
 use std::{
     sync::{Arc, Weak},
@@ -20,47 +20,52 @@ use crate::{
     time::Deadline,
 };
 
+/// The guard of the lock on a single node. It owns the connection to that node.
 pub(super) type NodeGuard<M> = NamedLockGuard<PooledConnection<M>>;
 
-/// What the thread is to do.
+/// A request from an attempt to one of its worker threads.
 pub(super) enum Task<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
+    /// Execute a command of the protocol.
     Execute(Command),
-    /// Hand over the guard, for the closure, and report its server if `reads_server_info` is set.
-    Lend {
-        reads_server_info: bool,
-    },
-    /// The only one without a response.
+    /// Lend the node's guard, and with it the connection, so that the closure can use it. If `reads_server_info` is
+    /// set, read the server info again first.
+    Lend { reads_server_info: bool },
+    /// Take back the guard that was lent. This is the only task that has no reply.
     TakeBack(Box<NodeGuard<M>>),
-    /// Say who holds the lock.
+    /// Find out which session holds the lock.
     Describe,
 }
 
-/// The thread's response.
+/// A worker thread's reply to a [`Task`].
 pub(super) enum Reply<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
     Connected(ServerInfo),
+    /// The worker's session acquired the lock.
     Granted,
+    /// Another session holds the lock.
     Busy,
-    /// The lock was held until it was released.
+    /// The lock was released, and the server confirmed that it was held until then. `left_open` is set if a transaction
+    /// had to be rolled back first.
     Released {
         left_open: bool,
     },
+    /// The guard that [`Task::Lend`] requested, and the new server info if the task asked for it.
     Lent(Box<NodeGuard<M>>, Option<ServerInfo>),
     Described(NodeState),
     Failed(NodeState),
 }
 
-/// How many times within its idle limit a session must confirm that it holds the lock.
+/// How many times per idle limit a worker checks that its session still holds the lock.
 const CHECKS_PER_IDLE_LIMIT: u32 = 3;
 
-/// What all links of a section share.
+/// The state that an attempt shares with all of its worker threads.
 pub(super) struct Shared<M>
 where
     M: ManageConnection,
@@ -71,6 +76,8 @@ where
     pub(super) lock: NamedLock,
     pub(super) idle_limit: IdleLimit,
     pub(super) deadline: Deadline,
+    /// The section's admission, which a worker ends early if the home node becomes unreachable. The reference is weak,
+    /// so that a blocked worker can't keep the admission alive after the section.
     pub(super) admission: Weak<Admission>,
 }
 
@@ -83,8 +90,8 @@ where
         &self.lock.names()[0]
     }
 
-    /// How often a session is queried, so that it is not idle for too long: it may have shorter timeouts than the
-    /// limit.
+    /// Returns the time between two checks of a session. The checks must keep the session from timing out, so the
+    /// interval is a third of the idle limit or of the session's own `wait_timeout`, whichever is shorter.
     pub(super) fn check_interval(&self, timeouts: Option<Timeouts>) -> Duration {
         let limit = timeouts.map_or(u64::MAX, |timeouts| timeouts.wait).min(self.idle_limit.seconds());
         Duration::from_secs(limit) / CHECKS_PER_IDLE_LIMIT

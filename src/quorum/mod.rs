@@ -1,4 +1,100 @@
-//! One lock over a majority of servers: it survives the loss of a server, and works on Galera and Group Replication.
+//! Locks that are held on a majority of several servers. Such a lock survives the loss of a server, and works on Galera
+//! and Group Replication.
+//!
+//! Start with [`Quorum`], or with [the guide](crate::docs::quorum).
+
+// # Overview for maintainers
+//
+// ## Terms
+//
+// * A *node* is one of the configured servers, with its connection pool. The code identifies a node by its index in the
+//   list of nodes. That list is sorted by name, so the order is the same for all clients.
+// * A set of nodes is *enough* if it contains a majority of the configured nodes, and the `required_home` if one is
+//   set. `Rules::is_enough` decides this.
+// * An *attempt* is one try to acquire the lock on enough nodes. A successful attempt lives on inside the
+//   `QuorumGuard`, and later releases the lock.
+// * A *member* is a node that counts towards the majority during a section. A *candidate* is a node whose lock was
+//   acquired after the section began, and which does not count yet.
+// * The *home* is the member whose connection the closure uses.
+// * The *response time limit* is the `answer_within` setting. A node that takes longer to carry out a command is marked
+//   as *down*, and new attempts skip the node until it responds again.
+// * The application's *hooks* are callbacks such as Diesel's instrumentation, which run on whichever thread uses a
+//   connection, and may panic there.
+//
+// ## Threads
+//
+// Diesel has no read timeout, so a statement to a frozen server can block forever. The quorum therefore sends its own
+// statements from background threads, and the caller waits for those threads with a time limit.
+//
+// * The caller's thread drives the `Attempt` and runs the closure.
+// * A *worker* (`worker.rs`) is a thread that owns the connection to one node for one attempt. If a worker does not
+//   reply in time, the attempt *detaches* it, which means that the attempt continues without waiting for the thread.
+//   Once its server responds, a detached worker releases any lock that it holds, and exits.
+// * A *probe* (`node.rs`) is a thread that pings a node to find out whether the server responds. Probes belong to the
+//   node, so all sections share them.
+// * `Node::query_with_timeout` runs a single query on a short-lived thread. A worker uses it to check the lock while
+//   the closure has the worker's connection.
+//
+// ## Messages
+//
+// ```text
+//          Step::Send(Command)           Task (channel)            SQL
+//          ------------------>           -------------->         ------>
+// Protocol                      Attempt                   Worker         server
+//          <------------------           <--------------         <------
+//               Response            |    Reply (mailbox)    |
+//                                   |                       | results of periodic checks
+//                                   +---> MemberTracker <---+
+//                                               ^
+//                                          QuorumWatch
+// ```
+//
+// `Protocol` is a state machine without I/O that decides which `Command` goes to which nodes. The attempt sends each
+// command to the workers as a `Task`. Each worker puts its `Reply` into a mailbox (`mailboxes.rs`), and the attempt
+// reduces that reply to a `Response` for the protocol.
+//
+// During the section, the caller's thread is busy with the application's code. The workers therefore check their locks
+// on their own, and report the results directly to the shared `MemberTracker`.
+//
+// ## The life of a section
+//
+// 1. The caller waits behind the other threads of this process that want the same lock, and then until the pools have
+//    room for another section (`admission.rs`).
+// 2. An attempt connects to all nodes, waits for the lock on the first usable node, and then tries the other nodes
+//    (`protocol.rs`). If too few nodes are usable, `Quorum::enter` pauses and starts a new attempt, until the deadline.
+// 3. The section begins, and the nodes that granted the lock become its members. The home's worker lends its connection
+//    to the closure.
+// 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
+//    session has lost the lock or stays silent, and its worker then tries to acquire the lock again. If too few members
+//    remain at any point, the lock is lost permanently.
+// 5. When the section ends, the set of members is frozen, and each member releases the lock. The result is `Ok` only if
+//    enough members confirm that their sessions held the lock until that release.
+//
+// Three types track the progress of a section. `Phase` in `protocol.rs` is the state of an attempt, `ConnectionState`
+// in `worker.rs` is the state of one connection, and `Membership` records which nodes count during the section.
+//
+// ## Why two sections that return `Ok` can't overlap
+//
+// A server grants a named lock to one session at a time, and any two majorities of the same nodes have a node in
+// common. So two clients can never hold the lock on a majority at the same moment. It remains to show that a section
+// that returns `Ok` held a majority for its whole duration.
+//
+// A session that loses a named lock does not get it back unless it acquires the lock again. So a confirmed release
+// proves that the session held the lock without interruption since the grant. If a majority of the original members
+// confirm their releases, that majority was held throughout the section.
+//
+// A node that is acquired in the middle of a section needs more proof, because another client may have held a majority
+// before the grant. Such a candidate becomes a member only after enough members have confirmed their locks in queries
+// that were sent after the grant. Those confirmations show that the majority was still intact when the candidate was
+// acquired, so there is no gap.
+//
+// Mutual exclusion does not depend on any time limit, because a timeout can only remove a node from the count, and can
+// never add a node. Note that the guarantee does not cover a section that returns `Lost`, whose closure may still be
+// running when the next holder starts.
+//
+// `tests/models/quorum` model-checks that `Ok` sections never overlap and that clients never deadlock. The model
+// includes the real `protocol.rs`, `membership.rs` and `node_set.rs`. Those three files must therefore stay free of
+// I/O, clocks, threads and imports from the rest of the crate.
 
 mod admission;
 mod attempt;
@@ -50,20 +146,24 @@ use crate::{
     time::{Backoff, Deadline},
 };
 
+/// A thread's turn in this process's queue for one lock. The hand-off type is `Infallible`, because a quorum never
+/// passes a held lock to the next thread.
 type Turn = line::Turn<LockName, Infallible>;
 
-/// Three or more servers, the nodes. A majority of them holds each lock.
+/// A group of three or more servers, called *nodes*, that holds each lock on a majority of them.
 ///
-/// Of three nodes, a section that holds the lock on two excludes all others. So the lock survives the loss of a node,
-/// and a failover, and it spans the nodes of a cluster, which don't know each other's named locks. At its end, a
-/// section releases the lock on each node, and `Ok` means that a majority confirmed it was held until then. No clock is
-/// involved: a session holds the lock, not a lease.
+/// With three nodes, a section that holds the lock on two of them excludes all other sections. The lock therefore
+/// survives a failover or the loss of a node. It also works across a cluster, whose nodes don't know about each other's
+/// named locks.
 ///
-/// [The guide](crate::docs::quorum) has a picture, says when one server with fencing is the better choice, and how to
-/// replace a node.
+/// When a section ends, it releases the lock on each node. It returns `Ok` only if a majority of the nodes confirm that
+/// the lock was held until then. No clock is involved, because each lock belongs to a session and is not a lease.
 ///
-/// Make one `Quorum` for a process and clone it. A clone shares the queue, in which the threads of this process wait
-/// for a lock without connections. At most one of them contacts the nodes.
+/// [The guide](crate::docs::quorum) illustrates the protocol. It also explains when a single server with fencing is the
+/// better choice, and how to replace a node.
+///
+/// Create one `Quorum` per process and clone it. All clones share a queue, in which the threads of this process wait
+/// for a lock without using any connections. For each lock, at most one of those threads contacts the nodes at a time.
 ///
 /// ```no_run
 /// use diesel::{MysqlConnection, prelude::*, r2d2::{ConnectionManager, Pool}, sql_query};
@@ -92,78 +192,91 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// # The connection
 ///
-/// The closure gets the connection of one node that holds the lock, the *home*. By default, that is the first in the
-/// order of the names that is not read-only: in a cluster with one primary, the primary. [`home`](QuorumBuilder::home)
-/// chooses another one. What the closure writes is replicated, or not, by the servers.
+/// The closure runs on the connection to one of the nodes that hold the lock. That node is called the *home*. By
+/// default, the home is the first node, in order of name, that is not read-only. In a cluster with a single primary,
+/// that is the primary. Use [`home`](QuorumBuilder::home) to choose a different node. Replicating the closure's writes
+/// is up to the servers.
 ///
-/// If the check whether a node is read-only is more than a second old, it is repeated before the closure runs. So a
-/// section that waited while another server was promoted runs on that one. If the home is demoted while the closure
-/// runs, its writes fail. [`QuorumGuard::with_home`] tells which node it is.
+/// Before the quorum picks a default home, it checks again whether that node is read-only, unless the last check is
+/// less than a second old. So if another server was promoted while a section waited, the closure runs on the promoted
+/// server. If the home is demoted while the closure runs, the closure's writes fail. [`QuorumGuard::with_home`] tells
+/// you which node is the home.
 ///
-/// If sections have filled the pools, the next one waits, and returns [`NoMajority`](QuorumError::NoMajority) after its
-/// timeout. If other code has filled the home's pool, a section waits until its timeout or its idle limit, and then
-/// takes another home, unless this one is required.
+/// If the quorum's own sections are using all connections of the pools, a new section waits. It returns
+/// [`NoMajority`](QuorumError::NoMajority) if its timeout expires first. If other code is using all connections of the
+/// home's pool, a section waits for one until its timeout or its idle limit has passed. The section then chooses
+/// another home, unless you have set a [`required_home`](QuorumBuilder::required_home).
 ///
-/// If the home is unreachable for the idle limit while the closure runs, the other nodes are released and the section
-/// is [`Lost`](QuorumError::Lost). That is checked on a spare connection of the home's pool, which sections leave free
-/// while they can. A home that refuses to open that connection counts as unreachable, too. While code outside the
-/// quorum has filled the pool, the home can't be checked and counts as healthy, so give a quorum pools of its own.
+/// If the home is unreachable for a whole idle limit while the closure runs, the quorum releases the lock on the other
+/// nodes, and the section ends as [`Lost`](QuorumError::Lost). The quorum checks the home on a spare connection from
+/// the home's pool, which sections leave free if they can. A home that refuses to open that connection also counts as
+/// unreachable.
+///
+/// Give a quorum its own pools. While other code is using every connection of the home's pool, the quorum can't check
+/// the home, and assumes that it is healthy.
 ///
 /// # Time limits
 ///
-/// The lock's [timeout](NamedLock::timeout) covers the queue and all nodes. In addition:
+/// The lock's [timeout](NamedLock::timeout) covers the wait in this process's queue and the waits on all nodes. Two
+/// more limits apply:
 ///
-/// | what | limit | default |
+/// | what is limited | setting | default |
 /// |---|---|---|
-/// | each response of a node: connection, acquire without waiting, release | [`answer_within`](QuorumBuilder::answer_within) | 1 second |
-/// | a session that is silent, at the server | [`idle_limit`](NamedLock::idle_limit) of the lock | 30 seconds |
+/// | the time for a node to connect, to acquire without waiting, or to release | [`answer_within`](QuorumBuilder::answer_within) | 1 second |
+/// | how long the server keeps a silent session | the lock's [`idle_limit`](NamedLock::idle_limit) | 30 seconds |
 ///
-/// A node that does not respond costs one section that time. Later sections leave it out, until a thread in the
-/// background finds that it responds again. At the end of a section, 20 ms are enough for nodes whose confirmation is
-/// not needed.
+/// A node that does not respond delays one section by `answer_within`. Later sections skip that node until a background
+/// thread finds that it responds again. At the end of a section, the quorum waits only 20 ms for nodes whose
+/// confirmation it does not need.
 ///
-/// So whatever the servers do, a section over three nodes has begun, or returned its error, after the timeout and ten
-/// times the time for a response. Its end takes at most three times the response time limit. The closure's own
-/// statements have no limit.
+/// Whatever the servers do, a section on three nodes either begins or returns an error within its timeout plus ten
+/// times `answer_within`. Ending the section takes at most three times `answer_within`. The closure's own statements
+/// have no time limit.
 ///
 /// # What `Ok` means
 ///
-/// No other section of a quorum over the same nodes that ended as `Ok` ran between the moment when this one held a
-/// majority and the end of its closure.
+/// Two sections that both return `Ok` never overlap, provided that their quorums have the same nodes. For this
+/// guarantee, a section lasts from the moment when it holds a majority until the end of its closure.
 ///
 /// # What it does not promise
 ///
-/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap one that ends as `Ok`**, until it learns of the
-///   loss. Write through the connection that the closure gets, or use a [fencing token](crate::docs::fencing) from a
-///   table that is one for all nodes. If all closures run on the same [`required_home`](QuorumBuilder::required_home),
-///   its lock excludes them as that of one server does.
-/// * **The nodes must be the same for all programs**: the same names for the same servers, each reached directly. A
-///   virtual address, a DNS name or a proxy that leads to another server after a failover is **not safe**. This crate
-///   leaves out a node that leads elsewhere than before, but only within one process. To replace a node, see [the
-///   guide](crate::docs::quorum).
-/// * Sections by other means, such as [`NamedLock::run`] on one of the servers, are excluded on that server only.
-/// * The server may keep the lock of a host that vanished for the idle limit. If it is held on the first node, the
-///   others wait for as long.
-/// * A closure that does not touch its connection for as long as the idle limit loses its home. Compute in
-///   [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
-/// * It is blocking: each section has a thread for each node. In an async service, run it in `spawn_blocking`.
-/// * It is for some locks at a time, not for hundreds, and for nodes in three places rather than two: if the place with
-///   two is lost, so is the majority.
+/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap a section that ends as `Ok`**, because it keeps
+///   running until it notices the loss. To protect your data, write through the connection that the closure receives,
+///   or use a [fencing token](crate::docs::fencing) from a single table that all nodes share. If all closures run on
+///   the same [`required_home`](QuorumBuilder::required_home), the lock on that node excludes them just as a
+///   single-server lock does.
+/// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
+///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
+///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only
+///   notice such a change within one process. To replace a node, see [the guide](crate::docs::quorum).
+/// * Code that acquires the same lock without the quorum, such as [`NamedLock::run`] on one of the servers, is excluded
+///   on that server only.
+/// * If the holder's host vanishes, a server may keep its lock until the idle limit has passed. If that server is the
+///   first node, where all clients queue, the other clients must wait that long.
+/// * If the closure leaves its connection unused for the idle limit, the session on the home loses the lock. Wrap long
+///   computations in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
+/// * The API is blocking, and each section uses one thread per node. In an async service, call it inside
+///   `spawn_blocking`.
+/// * A quorum suits a few locks at a time, not hundreds.
+/// * Put the nodes in three sites rather than two. With only two sites, losing the larger site also loses the majority.
 pub struct Quorum<M: ManageConnection>(Arc<QuorumInner<M>>);
 
+/// The state that all clones of a [`Quorum`] share.
 struct QuorumInner<M: ManageConnection> {
-    /// In the order of their names.
+    /// The nodes, sorted by name.
     nodes: Vec<Arc<Node<M>>>,
     rules: Rules,
+    /// The index of the node that was passed to `home` or `required_home`.
     home: Option<usize>,
     answer_within: Duration,
-    /// The threads of this process that want the same lock. At most one of them contacts the nodes.
+    /// The queue in which threads of this process wait for a lock. For each lock, only the thread whose turn it is
+    /// contacts the nodes.
     queue: Queue<LockName, Infallible>,
     capacity: Arc<Capacity>,
 }
 
 impl<M: ManageConnection> QuorumInner<M> {
-    /// The name of the node that must be held.
+    /// Returns the name of the `required_home`, if one is set.
     fn required_name(&self) -> Option<String> {
         self.rules.required.map(|node| self.nodes[node].name.clone())
     }
@@ -179,13 +292,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// The default time limit for a [response](QuorumBuilder::answer_within): 1 second.
+    /// The default for [`QuorumBuilder::answer_within`]: 1 second.
     pub const DEFAULT_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-    /// The [idle limit](NamedLock::idle_limit) of a lock that has none: 30 seconds.
+    /// The [idle limit](NamedLock::idle_limit) that applies if the lock does not set one: 30 seconds.
     pub const DEFAULT_IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-    /// Returns a builder, to add nodes and to set options.
+    /// Returns a builder with which you add the nodes and set options.
     pub fn builder() -> QuorumBuilder<M> {
         QuorumBuilder::new()
     }
@@ -196,13 +309,13 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
-    /// Waits for the lock, runs `work` on the connection of a node that holds it, releases the lock on all nodes, and
-    /// returns what `work` returned.
+    /// Waits for the lock, and runs `work` on the connection to a node that holds the lock. Then releases the lock on
+    /// all nodes, and returns the result of `work`.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. It takes precedence over an error of the lock, which is then logged at `warn`.
-    /// Otherwise returns any [`QuorumError`], converted by `E::from`.
+    /// Returns the error of `work` if it fails. If the lock also reports an error, that error is only logged at `warn`.
+    /// In all other cases, a failure is a [`QuorumError`], converted with `E::from`.
     pub fn run<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<QuorumError>,
@@ -212,10 +325,10 @@ where
         guard.run(work)
     }
 
-    /// Runs `work` if the lock is free. Does not wait for the lock: returns `Ok(None)` if another thread or session
-    /// holds it.
+    /// Runs `work` if the lock is free. If another thread or session holds the lock, returns `Ok(None)` without waiting
+    /// for it.
     ///
-    /// It waits for connections and responses as [`run`](Self::run) does.
+    /// This method still waits for connections and for the nodes' responses, as [`run`](Self::run) does.
     ///
     /// # Errors
     ///
@@ -235,19 +348,21 @@ where
 
     /// Acquires the lock and returns a guard.
     ///
-    /// Use it if the lock outlives a function, or to learn at once that it was lost. Otherwise prefer
-    /// [`run`](Self::run). A thread that owns a guard and asks for the same lock waits until its timeout, and does not
-    /// get [`AlreadyHeld`](NamedLockError::AlreadyHeld).
+    /// Use a guard if the lock must outlive a function, or if you need to know promptly that the lock was lost.
+    /// Otherwise, prefer [`run`](Self::run). If a thread that owns a guard requests the same lock again, it waits until
+    /// its timeout instead of getting [`AlreadyHeld`](NamedLockError::AlreadyHeld).
     ///
     /// # Errors
     ///
-    /// Returns any [`QuorumError`] for which [`work_ran`](QuorumError::work_ran) is `false`. Nothing is held.
+    /// May return any [`QuorumError`] for which [`work_ran`](QuorumError::work_ran) is `false`. The lock is not held
+    /// after an error.
     pub fn acquire(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, QuorumError> {
         let guard = self.enter(lock).map_err(|error| error.into_error(lock))?;
         guard.detach_turn();
         Ok(guard)
     }
 
+    /// Validates the lock, waits for admission, and then makes attempts until one succeeds or the deadline passes.
     fn enter(&self, lock: &NamedLock) -> Result<QuorumGuard<M>, NotEntered<M>> {
         let quorum = &self.0;
         let [name] = lock.names() else { return Err(InvalidQuorum::UnsupportedLock(lock.names()[0].clone()).into()) };
@@ -257,17 +372,19 @@ where
         let deadline = lock.request().map_err(QuorumError::from)?.deadline;
         let idle_limit = lock.idle_limit.unwrap_or(Self::DEFAULT_IDLE_LIMIT);
         let idle_limit = IdleLimit::new(idle_limit).map_err(NamedLockError::from)?;
-        // The limit is for all statements of its connections, and not for one section only.
+        // Each worker thread applies `idle_limit` as soon as it connects, so that the limit covers all statements on
+        // the connection. Clear the lock's own setting, which would take effect only while the lock is held.
         let mut lock = lock.clone();
         lock.idle_limit = None;
         let admission = self.admit(name, deadline)?;
         let admitted = Instant::now();
-        // Back off between attempts, since a failed one still puts load on every server.
+        // Back off between attempts, because even a failed attempt puts load on every server.
         let mut backoff = Backoff::new(quorum.answer_within);
         loop {
             let mut attempt =
                 Attempt::new(quorum.clone(), lock.clone(), idle_limit, deadline, Arc::downgrade(&admission));
-            // A pool that stays full may be full of calls that hang on a dead server. Then the other nodes have to do.
+            // If the home's pool stays full, its connections may all be hanging on a dead server. So wait for the home
+            // only until the deadline or the idle limit, and then continue with the other nodes.
             let waits_for_home = !deadline.has_passed() && admitted.elapsed().as_secs() < idle_limit.seconds();
             match attempt.acquire(waits_for_home) {
                 Ok(()) => return Ok(QuorumGuard::new(attempt, admission)),
@@ -285,9 +402,10 @@ where
         }
     }
 
+    /// Waits for this thread's turn for the lock, and then until the pools have room for another section.
     fn admit(&self, name: &LockName, deadline: Deadline) -> Result<Arc<Admission>, NotEntered<M>> {
         let turn = self.wait_for_turn(name, deadline)?;
-        // A section that does not wait for the lock still waits for its connections.
+        // Even a caller that does not wait for the lock, such as `try_run`, waits a short time for connections.
         let timeout = deadline.at_most(Duration::MAX).max(self.0.answer_within);
         self.0.capacity.admit(turn, timeout).ok_or_else(|| {
             let full = |node: &Arc<Node<M>>| NodeReport { node: node.name.clone(), state: node::pool_is_full() };
@@ -302,19 +420,20 @@ where
             NoTurn::Deadlock if deadline.waits() => {
                 NamedLockError::Deadlock { name: name.clone(), source: None }.into()
             }
-            // A section that does not wait is in no deadlock.
+            // A caller that does not wait can't deadlock, so report the lock as busy instead.
             NoTurn::Deadlock | NoTurn::TimedOut => NotEntered::TimedOut { attempt: None, deadline },
         })
     }
 }
 
-/// Why there is no section.
+/// The reason why [`Quorum::enter`] did not acquire the lock.
 enum NotEntered<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// The attempt has connections on which the holder can be queried. `None`: it was this process.
+    /// The lock was not free in time. `attempt` keeps its connections, so that the nodes can be queried for the lock's
+    /// holder. `attempt` is `None` if the time ran out behind another thread of this process.
     TimedOut {
         attempt: Option<Box<Attempt<M>>>,
         deadline: Deadline,
@@ -338,6 +457,7 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection + Send + 'static,
 {
+    /// Converts this failure to the public error. After a timeout, this queries the nodes for the lock's holder.
     fn into_error(self, lock: &NamedLock) -> QuorumError {
         match self {
             Self::TimedOut { attempt, deadline } => {

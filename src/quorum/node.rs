@@ -1,4 +1,7 @@
-//! A node: a pool to one server, and what is known of that server.
+//! A node of a quorum, which consists of a connection pool for one server and a record of that server's health.
+//!
+//! All sections share this state. When a node fails to respond, it is marked as *down*, and new attempts skip it. A
+//! background thread, called a *probe*, then pings the server until it responds again.
 
 use std::{
     sync::{
@@ -30,12 +33,14 @@ use crate::{
     section::{log_line::TARGET, queries::ping},
 };
 
-/// If so many threads still wait for a server although nobody waits for them, no section uses it.
+/// The number of detached worker threads at which new attempts stop using a node. This limits how many threads can pile
+/// up on a server that hangs.
 const MAX_DETACHED_WORKERS: usize = 32;
-/// A probe that has no response after this many times the response time limit is followed by another one, on another
+/// If a probe has had no response for this many times `answer_within`, another probe may start on a different
 /// connection.
 const PROBE_TIMEOUT_FACTOR: u32 = 3;
 
+/// Returns the state that is reported for a node whose pool had no free connection.
 pub(super) fn pool_is_full() -> NodeState {
     NodeState::Failed("no connection of its pool was free; make the pool larger".into())
 }
@@ -44,23 +49,25 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) name: String,
     pub(super) pool: Pool<M>,
     pub(super) answer_within: Duration,
-    /// Where the pool has led from the first connection on.
+    /// The identity of the server that the pool connected to first. Connections to any other server are rejected.
     server_id: OnceLock<ServerId>,
+    /// Whether the server has no `innodb_read_only` variable, so that `server_info` must use its slower query.
     lacks_innodb: AtomicBool,
     health: Mutex<Health>,
 }
 
 #[derive(Default)]
 struct Health {
-    /// Why sections don't use it, until a probe finds that it responds.
+    /// The reason why the node is marked as down, or `None` if it is up. A probe clears this when the server responds.
     down: Option<NodeState>,
-    /// The check of any section's home has timed out, and the server has not responded since.
+    /// Whether a call of `query_with_timeout`, for any section, has timed out, and the server has not responded since.
     is_unresponsive: bool,
-    /// Threads whose responses nobody awaits any more.
+    /// The number of worker threads that may be blocked on this server while no attempt is waiting for them.
     detached_workers: usize,
-    /// Threads that probe it.
+    /// The number of probe threads that have not exited yet.
     running_probes: u32,
-    /// When the last of them began, if it is still at it.
+    /// When the newest probe started, or when its last ping failed. The value is `None` once that probe has exited.
+    /// Each probe compares this value with its own `started_at` to find out whether a newer probe has replaced it.
     probe_started_at: Option<Instant>,
 }
 
@@ -80,8 +87,10 @@ where
         }
     }
 
-    /// Returns why no section may use it, if none may. In that case it starts a thread that probes the node, and a
-    /// second one if the first hangs.
+    /// Checks whether a worker may connect to this node, and returns the reason if not.
+    ///
+    /// A node is unusable if it is marked as down, or if it has too many detached workers. For a node that is down,
+    /// this also calls [`start_probe`](Self::start_probe), so that a probe that hangs gets replaced.
     pub(super) fn check_usable(self: &Arc<Self>) -> Result<(), NodeState> {
         let health = self.lock();
         let (down, detached_workers) = (health.down.clone(), health.detached_workers);
@@ -96,7 +105,10 @@ where
         }
     }
 
-    /// Each section runs this query, so the slower form that works on any server is only the fallback.
+    /// Reads the server's identity, read-only state and timeouts.
+    ///
+    /// Every section runs this query, so try the fast form first, which requires InnoDB. The slower form works on any
+    /// server, and is the fallback.
     pub(super) fn server_info(&self, conn: &mut PooledConnection<M>) -> QueryResult<ServerInfo> {
         if !self.lacks_innodb.load(Ordering::Relaxed) {
             match ready(Blocking::query_diagnosed(conn, &ReadServerInfo::<true>)) {
@@ -107,31 +119,33 @@ where
         ready(query_with_retry::<Blocking, _, _>(conn, &ReadServerInfo::<false>))
     }
 
-    /// Returns where the pool has led before, if that is elsewhere.
+    /// Returns the identity of the server that the pool connected to first, if it differs from `server_id`. The first
+    /// call stores `server_id` for these comparisons.
     pub(super) fn previous_server(&self, server_id: &ServerId) -> Option<&ServerId> {
         Some(self.server_id.get_or_init(|| server_id.clone())).filter(|known| *known != server_id)
     }
 
-    /// Whether the pool has no connection to give because all are in use. That says nothing about the server.
+    /// Returns whether all of the pool's connections are in use. An exhausted pool does not mean that the server is
+    /// unhealthy.
     pub(super) fn is_pool_exhausted(&self) -> bool {
         let state = self.pool.state();
         state.idle_connections == 0 && state.connections >= self.pool.max_size()
     }
 
-    /// Whether the pool is exhausted, and nothing suggests that its connections hang.
+    /// Returns whether the pool is exhausted, and there is no sign that its connections are hanging on the server.
     pub(super) fn is_only_busy(&self) -> bool {
         let (is_pool_exhausted, health) = (self.is_pool_exhausted(), self.lock());
         let has_hung_threads = health.down.is_some() && health.detached_workers > 0;
         is_pool_exhausted && !health.is_unresponsive && !has_hung_threads
     }
 
-    /// Notes a response of the server, however late.
+    /// Records that the server responded to a query. A response counts even if it came after its time limit.
     pub(super) fn note_response(&self) {
         self.lock().is_unresponsive = false;
     }
 
-    /// Runs a query on a connection of the pool, in a thread, since a connection that was forgotten on the way never
-    /// responds.
+    /// Runs `query` on a connection from the pool, and waits up to `answer_within` for the result. The query runs on a
+    /// separate thread, because it hangs if a firewall or NAT has dropped the connection.
     ///
     /// # Errors
     ///
@@ -155,7 +169,7 @@ where
             .inspect_err(|error| self.lock().is_unresponsive |= *error == RecvTimeoutError::Timeout)
     }
 
-    /// Another thread waits for the server, and nobody for that thread.
+    /// Counts one more worker thread that may be blocked on this server while no attempt is waiting for it.
     pub(super) fn increment_detached(&self) {
         self.lock().detached_workers += 1;
     }
@@ -164,7 +178,8 @@ where
         self.lock().detached_workers -= 1;
     }
 
-    /// It gave no response. From now on, sections leave it out, and a thread probes it.
+    /// Marks the node as down because it did not respond, and starts a probe. New attempts skip the node until a probe
+    /// gets a response.
     pub(super) fn mark_down(self: &Arc<Self>, why: &NodeState) {
         if self.lock().down.replace(why.clone()).is_none() {
             let report = NodeReport { node: self.name.clone(), state: why.clone() };
@@ -173,20 +188,25 @@ where
         self.start_probe();
     }
 
-    /// Whether the server responds to other connections, as far as is known, for a caller whose own connection waits
-    /// for a lock. Called at intervals of the response time limit.
+    /// Returns whether the server seems to respond on other connections. Also starts a probe, whose result the next
+    /// call uses.
+    ///
+    /// An attempt whose own connection is waiting for a lock calls this once every `answer_within`. The result is
+    /// `false` if the node is down, or if the newest probe has gone that long without a response.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probe_started_at = self.lock().probe_started_at;
         self.start_probe();
         probe_started_at.is_none_or(|since| since.elapsed() < self.answer_within) && self.lock().down.is_none()
     }
 
-    /// Starts a thread that pings the server, unless there is one.
+    /// Starts a thread that pings the server. Does nothing if the newest probe is still running and does not seem to
+    /// hang, or if there are already as many probes as the pool can have connections.
     fn start_probe(self: &Arc<Self>) {
         let mut health = self.lock();
         let has_recent_probe =
             health.probe_started_at.is_some_and(|since| since.elapsed() < self.answer_within * PROBE_TIMEOUT_FACTOR);
-        // Each connection of the pool may be one that was forgotten on the way.
+        // A probe hangs if a firewall or NAT has dropped its connection. That can happen to every connection in the
+        // pool, so allow one probe per connection.
         if has_recent_probe || health.running_probes >= self.pool.max_size() {
             return;
         }
@@ -195,14 +215,15 @@ where
         health.running_probes += 1;
         drop(health);
         let probe = Probe { node: Arc::downgrade(self), started_at };
-        // If there is no thread for it, it is dropped.
+        // If the thread can't be started, `probe` is dropped, which undoes the changes to `health` above.
         let _ = thread::Builder::new().name("named-lock-probe".into()).spawn(|| probe.run_until_up());
     }
 
-    /// `None`: the pool has no connection to spare, so the server can't be queried.
+    /// Pings the server on a connection from the pool, and returns whether it responded. Returns `None` if all
+    /// connections are in use, so that no ping could be sent.
     fn ping_server(&self) -> Option<bool> {
-        // A waiting section probes at intervals of that time. It must not mistake a full pool for an unresponsive
-        // server.
+        // `seems_alive` treats a probe that takes `answer_within` as a sign of a dead server. Stop waiting for a
+        // connection a little earlier, so that a full pool is not mistaken for a dead server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
             Err(_) if self.is_pool_exhausted() => None,
@@ -215,7 +236,7 @@ where
     }
 }
 
-/// A thread that probes a node, until it responds or the quorum is dropped.
+/// The state of a thread that pings a node until the server responds or the quorum is dropped.
 struct Probe<M>
 where
     M: ManageConnection,
@@ -230,6 +251,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
+    /// Pings the server repeatedly, with a pause of `answer_within` after each failure. A failed ping marks the node as
+    /// down, and a successful ping marks it as up.
     fn run_until_up(mut self) {
         while let Some(node) = self.node.upgrade() {
             let responds = node.ping_server();
@@ -244,6 +267,7 @@ where
                 }
                 return;
             }
+            // Stop if a newer probe has taken over, or if the node is up and its pool is merely full.
             if health.probe_started_at != Some(self.started_at) || health.down.is_none() && responds.is_none() {
                 return;
             }
@@ -267,7 +291,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Also after a panic of a hook of the application.
+    /// Removes this probe from the node's `Health`. This also runs if one of the application's hooks panics on the
+    /// probe's thread.
     fn drop(&mut self) {
         if let Some(node) = self.node.upgrade() {
             let mut health = node.lock();

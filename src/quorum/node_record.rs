@@ -1,18 +1,19 @@
-//! A node's part in an attempt.
+//! The information that an attempt keeps about each node.
 
 use std::time::{Duration, Instant};
 
 use super::{error::NodeState, sql::ServerInfo};
 
-/// How long the result of querying a node is reused.
+/// How long a cached [`ServerInfo`] counts as fresh, and can be used to choose the home node without another query.
 const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
 
-/// What an attempt knows of one node.
+/// One node's cached server info and its latest state, within one attempt.
 pub(super) struct NodeRecord {
-    /// Where it leads, once it is connected.
+    /// The server's identity and settings, or `None` if the attempt has not connected to this node.
     pub(super) server_info: Option<ServerInfo>,
-    /// When that was queried.
+    /// When `server_info` was last updated.
     read_at: Instant,
+    /// The state that an error would report for this node.
     pub(super) state: NodeState,
 }
 

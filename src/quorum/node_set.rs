@@ -1,14 +1,15 @@
-//! A set of nodes, by their places in the order of their names.
+//! A set of node indices. A node's index is its position in the list of nodes, which is sorted by name.
 
 use std::ops::{BitAnd, BitOr, Sub};
 
-/// At most 64 nodes, of which the lowest comes first.
+/// A bit set of up to 64 node indices, which iterates in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeSet(u64);
 
 impl NodeSet {
     pub const MAX: usize = u64::BITS as usize;
 
+    /// Returns the set of the nodes `0..count`.
     pub fn first(count: usize) -> Self {
         (0..count).collect()
     }
@@ -45,7 +46,7 @@ impl NodeSet {
         self.iter().last()
     }
 
-    /// The nodes of the set that come after this one.
+    /// Returns the nodes in this set whose index is greater than `node`.
     pub fn above(self, node: usize) -> Self {
         self - Self::first(node + 1)
     }

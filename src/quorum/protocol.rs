@@ -1,33 +1,41 @@
-//! The protocol of a quorum: which order goes to which node, and when that is a lock. No I/O, no clock and no thread,
-//! and so model-checked by `tests/models/quorum`.
+//! The state machine that acquires and releases a lock on a majority of nodes. It decides which command to send to
+//! which nodes, and when enough nodes hold the lock.
 //!
-//! The nodes are in the order of their names, which is the same for all clients. A round sends an order to some of them
-//! at once. When each has responded, or counts as [`Failed`](Response::Failed), the next round follows.
+//! This file uses no I/O, clocks or threads, so that `tests/models/quorum` can model-check it.
+//!
+//! The protocol runs in *rounds*. A round sends one command to a set of nodes at once. The next round starts when each
+//! of those nodes has responded or has been reported as [`Failed`](Response::Failed).
+//!
+//! Nodes are numbered in order of name, so all clients agree on which node is lower. A client never waits for a node
+//! while it holds the lock on a higher node. This rule prevents deadlocks between clients.
 
 use super::node_set::NodeSet;
 
-/// When the nodes that are held are a lock.
+/// The rule that decides whether a set of nodes is enough to hold the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rules {
     /// The number of configured nodes.
     pub nodes: usize,
-    /// How many of them must be held.
+    /// The number of nodes on which the lock must be held.
     pub majority: usize,
-    /// A node that must be held.
+    /// A node that every majority must include, if there is one.
     pub required: Option<usize>,
 }
 
 impl Rules {
-    /// More than half of the configured nodes, not only of those that can be reached.
+    /// Creates rules that require more than half of all configured nodes. Unreachable nodes are part of that total,
+    /// because otherwise two clients could each get a majority of the nodes that they can reach.
     pub fn new(nodes: usize, required: Option<usize>) -> Self {
         Self { nodes, majority: nodes / 2 + 1, required }
     }
 
+    /// Returns whether `held` is a majority that includes the required node, if there is one.
     pub fn is_enough(self, held: NodeSet) -> bool {
         held.len() >= self.majority && self.required.is_none_or(|node| held.contains(node))
     }
 }
 
+/// An operation that the protocol requests on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
     /// Connect, and verify that the server's identity has not changed.
@@ -36,71 +44,86 @@ pub enum Command {
     Acquire,
     /// Wait for the lock, until the deadline.
     Wait,
-    /// Release the lock, and see that it was held.
+    /// Release the lock, and verify that the session still held it.
     Release,
 }
 
+/// The outcome of a [`Command`] on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Response {
-    /// What was ordered, is so.
+    /// The node carried out the command.
     Done,
-    /// Another session holds the lock; after a wait, until the deadline.
+    /// Another session holds the lock. After [`Command::Wait`], this means that the deadline has passed.
     Busy,
-    /// No response, an error, or a response that was not expected. The session counts for nothing any more.
+    /// The node timed out, returned an error, or sent an unexpected response. The protocol no longer uses or counts the
+    /// session on that node.
     Failed,
 }
 
-/// What to do next.
+/// The action that the caller of the [`Protocol`] must take next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// Send the order to all of these nodes at once. There is at least one.
+    /// Send the command to all of these nodes at once. The set is never empty.
     Send(Command, NodeSet),
-    /// Nothing is held. Pause, so that two clients don't repeat in step, and [start](Protocol::start) again.
+    /// The attempt failed, and no lock is held. Pause, so that two clients don't retry in lockstep, and then
+    /// [start](Protocol::start) again.
     Pause,
-    /// Run the closure. The nodes that are held are the members.
+    /// Enough nodes hold the lock, so run the closure. The nodes in [`Protocol::held`] are the section's initial
+    /// members.
     Work,
-    /// Nothing is held. The lock was not free until the deadline.
+    /// The lock did not become free before the deadline, and no lock is held.
     TimedOut,
-    /// Nothing is held. Returns whether enough members confirmed that they were held to the end.
+    /// The lock has been released. The value is `true` if enough nodes confirmed that they held it until the release.
     Ended(bool),
 }
 
+/// The state of one attempt to acquire the lock and later release it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Protocol {
     rules: Rules,
     phase: Phase,
-    /// The nodes that take part in this attempt. A node that was out stays out until the next attempt: to wait for it
-    /// later, while higher nodes are held, could be a deadlock.
+    /// The nodes that have not failed in this attempt. A failed node stays excluded until the next attempt, because
+    /// waiting for it later, while holding higher nodes, could deadlock.
     live: NodeSet,
+    /// The nodes that granted the lock, and have not released it or failed since.
     held: NodeSet,
+    /// The nodes on which another session was found to hold the lock.
     busy: NodeSet,
     /// The nodes that have not responded yet.
     pending: NodeSet,
+    /// The nodes whose release at the end of the section confirmed that the lock was still held.
     confirmed: NodeSet,
 }
 
+/// The current stage of the protocol. An uncontended section goes through `Connecting`, `WaitingOnFirst`,
+/// `TryingOthers`, `Working`, `ReleasingOthers` and `ReleasingFirst`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Connecting,
-    /// Waiting on the first live node, where all clients queue.
+    /// Waiting for the lock on the lowest node that has not failed. All clients queue on that node.
     WaitingOnFirst,
-    /// Acquiring all others, without waiting.
+    /// Trying to acquire the lock on all other nodes, without waiting.
     TryingOthers,
-    /// Releasing the nodes above the lowest busy one.
+    /// Releasing the nodes above the lowest busy node, because too few nodes granted the lock. The client can then wait
+    /// for the busy node without risking a deadlock.
     BackingOff,
-    /// Waiting on one node after the other, in their order.
+    /// Waiting for the lock on one node at a time, in ascending order, until enough nodes hold it.
     WaitingInOrder,
-    /// Enough is held. Acquiring the remaining nodes, without waiting.
+    /// Trying to acquire the lock on the remaining nodes without waiting, after a majority has been reached.
     TryingRemaining,
-    /// Releasing all, with this step to follow.
+    /// Releasing the lock on all nodes because the attempt has failed. The given step follows the release.
     Aborting(Step),
+    /// The section is running.
     Working,
-    /// Releasing a member whose session must roll back before another client can have the lock.
+    /// Releasing the node on which the closure left a transaction open. This comes first, because the transaction must
+    /// be rolled back before another client can acquire the lock.
     RollingBack,
-    /// Releasing all members but the first.
+    /// Releasing the lock on all nodes except the lowest node that holds it.
     ReleasingOthers,
-    /// Releasing the first, where the others queue, so that who comes next finds the others free.
+    /// Releasing the lowest node, on which other clients queue. This comes last, so that the next client finds the
+    /// other nodes free.
     ReleasingFirst,
+    /// The attempt has not started yet, or is over.
     Idle,
 }
 
@@ -117,18 +140,21 @@ impl Protocol {
         self.start_round(Phase::Connecting, Command::Connect, self.live)
     }
 
-    /// The nodes that are held; while the closure runs, the members.
+    /// Returns the nodes that hold the lock. During the section, this is the set with which the section began.
     pub fn held(&self) -> NodeSet {
         self.held
     }
 
-    /// The nodes whose responses are awaited.
+    /// Returns the nodes that have not responded yet in the current round.
     pub fn pending(&self) -> NodeSet {
         self.pending
     }
 
-    /// Continues without the responses that are still awaited, if they are not needed: enough is confirmed, or will be
-    /// by the first member. Until the end they may still come, and count.
+    /// Moves a release forward without waiting for slow nodes, if their confirmations are not needed. Returns `None` if
+    /// the caller must keep waiting.
+    ///
+    /// The lowest node is released early if its confirmation would complete a majority. The release ends early once a
+    /// majority has confirmed. A skipped response still counts if it arrives before the release ends.
     pub fn skip_unneeded_responses(&mut self) -> Option<Step> {
         match self.phase {
             Phase::ReleasingOthers if self.rules.is_enough(self.confirmed | self.first_held()) => {
@@ -139,7 +165,7 @@ impl Protocol {
         }
     }
 
-    /// Notes a response. Returns the next step if it was the last one of the round.
+    /// Records a node's response. Returns the next step if this response completes the round.
     pub fn on_response(&mut self, node: usize, response: Response) -> Option<Step> {
         self.pending.remove(node);
         match (self.phase, response) {
@@ -162,8 +188,8 @@ impl Protocol {
         self.pending.is_empty().then(|| self.next_step())
     }
 
-    /// The closure is over. `members` are the nodes that count as held. `to_roll_back` is the one whose connection the
-    /// closure has left in a transaction.
+    /// Starts releasing the lock at the end of the section. `members` are the nodes that still count as holding the
+    /// lock. `to_roll_back` is the node on which the closure left a transaction open, if any.
     pub fn finish(&mut self, members: NodeSet, to_roll_back: Option<usize>) -> Step {
         self.held = members;
         match to_roll_back.filter(|node| self.held.contains(*node)) {
@@ -172,9 +198,11 @@ impl Protocol {
         }
     }
 
+    /// Decides what follows the round that has just completed.
     fn next_step(&mut self) -> Step {
         match self.phase {
             Phase::Connecting => self.wait_on_first(),
+            // The node on which we were waiting has failed, so queue on the next node.
             Phase::WaitingOnFirst if self.held.is_empty() && self.busy.is_empty() => self.wait_on_first(),
             Phase::WaitingOnFirst | Phase::WaitingInOrder if !self.busy.is_empty() => self.abort(Step::TimedOut),
             Phase::WaitingOnFirst => self.acquire_others(),
@@ -198,13 +226,16 @@ impl Protocol {
         }
     }
 
-    /// All of them, not only as many as are needed: then the section survives the loss of more of them.
+    /// Tries to acquire the lock on all other nodes. Holding more than a bare majority lets the section survive the
+    /// loss of more nodes.
     fn acquire_others(&mut self) -> Step {
         self.start_round(Phase::TryingOthers, Command::Acquire, self.live - self.held)
     }
 
-    /// Two clients may each hold a part. Who holds nodes above a busy one releases them, because it may not wait below
-    /// what it holds.
+    /// Starts the section if enough nodes hold the lock, and otherwise prepares to wait for the lowest busy node.
+    ///
+    /// Two clients may each hold some of the nodes. To avoid a deadlock, a client must not wait for a node while it
+    /// holds a higher node, so this releases the nodes above the busy node.
     fn back_off(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
             return self.work();
@@ -214,6 +245,8 @@ impl Protocol {
         self.start_round(Phase::BackingOff, Command::Release, self.held.above(lowest_busy))
     }
 
+    /// Waits for the next node above those that already hold the lock, until enough nodes hold it. Aborts the attempt
+    /// if the nodes that are left can't complete a majority.
     fn wait_in_order(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
             return self.start_round(Phase::TryingRemaining, Command::Acquire, self.live - self.held);
@@ -244,6 +277,8 @@ impl Protocol {
     }
 
     fn release_first(&mut self) -> Step {
+        // If `skip_unneeded_responses` ended the previous round early, some releases are still pending. Keep them
+        // pending, so that their confirmations can still count.
         let (first, late) = (self.first_held() - self.pending, self.pending);
         let step = self.start_round(Phase::ReleasingFirst, Command::Release, first);
         self.pending = self.pending | late;
@@ -259,7 +294,8 @@ impl Protocol {
         step
     }
 
-    /// Without nodes, the round is over at once.
+    /// Enters `phase` and returns the step that sends `command` to `nodes`. If `nodes` is empty, there is nothing to
+    /// wait for, so this moves straight on to the following step.
     fn start_round(&mut self, phase: Phase, command: Command, nodes: NodeSet) -> Step {
         self.phase = phase;
         self.pending = nodes;

@@ -1,4 +1,4 @@
-//! Whether two nodes are one server.
+//! Detects two nodes that connect to the same server by mistake.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,8 @@ use crate::{
     statement::holder::ServerIncarnation,
 };
 
-/// Returns the names of two nodes that are one server. `runs` is what each has reported about itself.
+/// Returns the names of two nodes that connect to the same server, if there are any. `incarnations` has the identity
+/// that each node's server reported, or `None` for a node that is not connected.
 pub(super) fn find_same_server<M>(
     nodes: &[Arc<Node<M>>],
     incarnations: &[Option<&ServerIncarnation>],
@@ -35,8 +36,8 @@ where
     Some(same.map(|node| nodes[node].name.clone()))
 }
 
-/// Returns whether a lock that is acquired by one of them is seen to be held by the other one. What servers say about
-/// themselves may be the same for two of them.
+/// Acquires an unused lock through `one`, and returns whether `other` sees that lock as held. This test is needed
+/// because two different servers can report the same identity.
 fn is_same_server<M>(one: &Arc<Node<M>>, other: &Arc<Node<M>>) -> bool
 where
     M: ManageConnection,

@@ -1,4 +1,4 @@
-//! Which server a connection leads to, and how long that one waits for it.
+//! The query that reads a server's identity, its read-only state and the session's timeouts.
 
 use diesel::{
     query_builder::{AstPass, Query, QueryFragment, QueryId},
@@ -14,27 +14,31 @@ use crate::statement::{
     session::{ReadTimeouts, Timeouts, push_is_read_only},
 };
 
-/// The server that a connection leads to.
+/// Information about the server and the session behind a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
-    /// This does not change with a restart.
+    /// The server's identity, which stays the same across restarts.
     pub(crate) id: ServerId,
+    /// The identity of the running server process, which changes with every restart.
     pub(crate) incarnation: ServerIncarnation,
-    /// Whether ordinary accounts can't write there.
+    /// Whether the server refuses writes from ordinary accounts.
     pub(crate) is_read_only: bool,
     pub(crate) timeouts: Timeouts,
 }
 
-/// A server's host, port, data folder and ids. Each alone may be the same on two servers: the UUID, too, if the data
-/// folder was copied.
+/// A server's host name, port, data directory, `server_id` and, on MySQL, `server_uuid`. They are combined because two
+/// servers can share any one of them. Even the UUID is the same if the data directory was copied.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ServerId(pub(crate) String);
 
+/// The query that returns a [`ServerInfo`]. With `ASSUMES_INNODB`, it is faster, but fails on a server that has no
+/// `innodb_read_only` variable.
 pub(crate) struct ReadServerInfo<const ASSUMES_INNODB: bool>;
 
 impl<DB: NamedLockBackend, const ASSUMES_INNODB: bool> QueryFragment<DB> for ReadServerInfo<ASSUMES_INNODB> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // MariaDB has no such variable, and skips comments of MySQL 5.7 and later ("Comment Syntax", in its manual).
+        // MariaDB has no `@@server_uuid`. The versioned comment hides the variable, because MariaDB skips comments for
+        // MySQL 5.7 and later (see "Comment Syntax" in its manual).
         out.push_sql(
             "CAST(CONCAT(@@hostname, ':', @@port, ' ', @@datadir, ' server_id ', @@server_id \
              /*!80000 , ' ', @@server_uuid */) AS BINARY), ",

@@ -1,4 +1,8 @@
-//! The thread of a link: its connection, and what it does with it.
+//! The worker thread, which owns the connection to one node for one attempt.
+//!
+//! A worker executes the tasks that the attempt sends to it. Between tasks, it periodically checks its session and
+//! reports the result to the `MemberTracker`. When the attempt drops the worker's handle or stops waiting for its
+//! reply, the worker releases its lock, returns its connection to the pool, and exits.
 
 use std::{
     sync::{
@@ -37,11 +41,11 @@ use crate::{
     time::Timeout,
 };
 
-/// After so many queries without a response, a node is lost. The server frees the lock after all of the session's
-/// limit.
+/// A node counts as lost after this many check intervals without a confirmation. The server frees the lock of a silent
+/// session only after the whole idle limit, which is three intervals.
 const MAX_MISSED_CHECKS: u32 = 2;
 
-/// The thread of a link.
+/// The state of the thread that does one attempt's I/O with one node.
 pub(super) struct Worker<M>
 where
     M: ManageConnection,
@@ -51,28 +55,36 @@ where
     id: WorkerId,
     shared: Arc<Shared<M>>,
     state: ConnectionState<M>,
-    /// When the session was last sent a statement.
+    /// When the worker last connected, tried to acquire the lock, or ran a periodic check. The next check is due one
+    /// `check_interval` later. The closure's own statements don't update this.
     last_activity: Instant,
-    /// When the server was last known to be reachable, while the closure has its connection.
+    /// When the server last counted as reachable. This is used only while the connection is lent to the closure, to
+    /// decide when to forfeit the lock.
     last_reachable: Instant,
-    /// The server that the connection leads to.
+    /// The identity of the server process that the worker connected to. After a restart, a different session may have
+    /// the same connection ID. So a check from another connection also verifies that the server has not restarted.
     incarnation: Option<ServerIncarnation>,
-    /// The session's timeouts before they were shortened.
+    /// The timeouts to restore before the connection returns to its pool. This is `None` if they were not shortened,
+    /// or if the lock's guard has taken over restoring them.
     original_timeouts: Option<Timeouts>,
-    /// How often the session is queried.
+    /// The time between two periodic checks of the session.
     check_interval: Duration,
 }
 
+/// The state of a worker's connection and of its lock.
 enum ConnectionState<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
+    /// The worker has not connected yet, or no longer has its connection.
     NoConnection,
+    /// The worker has a connection whose session does not hold the lock.
     Connected(PooledConnection<M>),
+    /// The session has acquired the lock, and the worker has its guard.
     Locked(Box<NodeGuard<M>>),
-    /// The closure has the guard of this session, which was last queried at that moment. Since then, other sessions
-    /// check its lock.
+    /// The guard and its connection are lent to the closure, so the worker checks the lock from other connections. The
+    /// fields are the ID of the lent session and the value of `last_activity` when it was lent.
     Lent(ConnectionId, Instant),
 }
 
@@ -97,6 +109,7 @@ where
         }
     }
 
+    /// Executes tasks until the attempt drops the worker's handle or stops waiting for a reply.
     pub(super) fn run(mut self, tasks: &Receiver<Task<M>>) {
         while let Some(task) = self.next_task(tasks) {
             let reply = match task {
@@ -104,7 +117,7 @@ where
                     self.take_back(guard);
                     continue;
                 }
-                // Nobody wants it any more.
+                // The attempt has already stopped waiting for this task, so exit without executing it.
                 _ if self.shared.mailboxes.is_detached(self.id.mailbox) => return,
                 Task::Execute(command) => self.execute(command),
                 Task::Lend { reads_server_info } => self.lend(reads_server_info),
@@ -119,16 +132,20 @@ where
     }
 
     fn take_back(&mut self, guard: Box<NodeGuard<M>>) {
+        // While the connection was lent, the checks ran on other connections and did not keep this session alive.
+        // Restore the earlier `last_activity`, so that an overdue check of the session runs immediately.
         if let ConnectionState::Lent(_, last_activity) = self.state {
             self.last_activity = last_activity;
         }
         self.state = ConnectionState::Locked(guard);
     }
 
-    /// Waits for the next task. Now and then, it checks the session.
+    /// Waits for the next task, and runs the periodic checks of the session in the meantime. Returns `None` once the
+    /// attempt has dropped the worker's handle.
     fn next_task(&mut self, tasks: &Receiver<Task<M>>) -> Option<Task<M>> {
         loop {
-            // Tasks don't put it off.
+            // Measure from `last_activity` rather than from the last task, so that frequent tasks can't postpone the
+            // check forever.
             let left = self.check_interval.saturating_sub(self.last_activity.elapsed());
             if !left.is_zero() {
                 match tasks.recv_timeout(left) {
@@ -142,8 +159,11 @@ where
         }
     }
 
-    /// Checks whether the session still holds the lock, which also keeps it from being idle for too long. If it does
-    /// not, tries to acquire the lock again while the closure runs.
+    /// Runs the periodic check, which also keeps the worker's session from timing out.
+    ///
+    /// If the session has acquired the lock, this verifies that it still holds the lock, and reports the result.
+    /// Otherwise the worker tries to acquire the lock if the section is running, and only pings its connection at other
+    /// times.
     fn check_session(&mut self) {
         let (members, sent_at) = (self.shared.members.clone(), Instant::now());
         match self.state {
@@ -161,7 +181,7 @@ where
             }
             Some(Err(reason)) => {
                 members.record_loss(self.id, reason);
-                // The closure still has the connection of one that was lent.
+                // A lent connection can't be cleaned up here, because the closure is still using it.
                 if matches!(self.state, ConnectionState::Locked(_)) {
                     self.release_and_check_in();
                 }
@@ -172,7 +192,9 @@ where
         self.last_reachable = sent_at;
     }
 
-    /// The closure probably hangs on its home, and would keep everybody else waiting for the other nodes.
+    /// Forfeits the lock on all nodes if this node, whose connection the closure is using, has been unreachable for the
+    /// idle limit. The closure is probably blocked on that connection, and would otherwise keep every other client
+    /// waiting for the remaining nodes.
     fn forfeit_if_unreachable(&self) {
         if self.last_reachable.elapsed().as_secs() >= self.shared.idle_limit.seconds() {
             self.shared
@@ -182,9 +204,12 @@ where
         }
     }
 
+    /// Tries to acquire the lock on this node during the section, connecting first if necessary. If that succeeds, the
+    /// node becomes a candidate for membership.
     fn try_to_join(&mut self) {
         if matches!(self.state, ConnectionState::NoConnection) && self.node.check_usable().is_ok() {
-            // Nobody waits for it.
+            // Connecting may hang, and the attempt is not waiting for the result. So count this worker as detached
+            // until `connect` returns.
             self.node.increment_detached();
             let connecting = scopeguard::guard(self.node.clone(), |node| node.decrement_detached());
             self.connect();
@@ -203,14 +228,15 @@ where
         }
     }
 
-    /// `None`: it could not be queried. The error is why it does not.
+    /// Checks whether the session still holds the lock. Returns `Some(Err(reason))` if the lock must be treated as
+    /// lost, and `None` if the check could not be made.
     fn still_holds(&mut self) -> Option<Result<(), String>> {
         let (session, holds) = match &mut self.state {
             ConnectionState::Locked(guard) => match guard.still_holds() {
                 Ok(holds) => (guard.connection_id(), holds),
                 Err(error) => return Some(Err(failure_reason(&error))),
             },
-            // Any session can query the holder of a lock.
+            // The closure is using our connection, so query the lock's holder on another connection from the pool.
             ConnectionState::Lent(session, _) => {
                 let (session, incarnation, shared) = (*session, self.incarnation.clone()?, self.shared.clone());
                 let query = move |conn: &mut _| {
@@ -219,7 +245,8 @@ where
                 };
                 let mut response = self.node.query_with_timeout(query.clone());
                 if response == Err(RecvTimeoutError::Timeout) {
-                    // Perhaps only that connection was forgotten on the way.
+                    // The server may be healthy, and a firewall or NAT may have dropped only that one connection. Retry
+                    // once on another connection.
                     response = self.node.query_with_timeout(query);
                 }
                 (session, response.ok()?)
@@ -238,8 +265,10 @@ where
         }
     }
 
+    /// Checks out a connection, verifies that it goes to the same server as before, and applies the idle limit.
     fn connect(&mut self) -> Reply<M> {
-        // The limit of those that wait for this thread includes the queries below.
+        // The attempt waits `answer_within` for this whole function, so leave a tenth of that time for the queries
+        // below.
         let mut conn = match self.node.pool.get_timeout(self.node.answer_within * 9 / 10) {
             Ok(conn) => conn,
             Err(error) => {
@@ -261,7 +290,7 @@ where
                 server_info.id.0, before.0
             ));
         }
-        // Timeouts that are short enough need not be set or restored.
+        // If the session's timeouts are already within the idle limit, there is no need to shorten or restore them.
         self.original_timeouts =
             Some(server_info.timeouts).filter(|&now| now != now.at_most(self.shared.idle_limit.seconds()));
         if self.original_timeouts.is_some()
@@ -290,7 +319,8 @@ where
         let mut lock = self.shared.lock.clone();
         lock.timeout = timeout;
         let acquired = lock.acquire_unexplained(conn);
-        // It may have waited for long, and has not been silent since.
+        // The wait for the lock may have been long, but the session was not idle during it. Schedule the next check
+        // from now.
         self.last_activity = Instant::now();
         match acquired {
             Ok(guard) => {
@@ -314,7 +344,8 @@ where
         };
         let (conn, left_open) = match guard.release_quietly() {
             Ok(conn) => (conn, false),
-            // It was rolled back, and the lock was held.
+            // The open transaction was rolled back, and the lock was held until the release, so this still counts as a
+            // confirmation.
             Err(GuardError { conn, error: NamedLockError::TransactionLeftOpen { .. } }) => (conn, true),
             Err(failure) => {
                 self.discard(failure.conn);
@@ -332,7 +363,8 @@ where
         };
         match reads_server_info.then(|| self.node.server_info(&mut guard)).transpose() {
             Ok(server_info) => {
-                // Whatever becomes of it there, no other user of the pool gets it with these timeouts.
+                // Make the guard responsible for restoring the timeouts. Then, even if the guard never comes back to
+                // this worker, the pool's next user does not get a connection with short timeouts.
                 if let Some(before) = self.original_timeouts.take() {
                     guard.active_mut().tracker().restore_later(before);
                 }
@@ -363,6 +395,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
+    /// Releases the lock if the worker has its guard, and returns the connection to the pool. A failed release is
+    /// logged, and the session is killed.
     fn release_and_check_in(&mut self) {
         match std::mem::replace(&mut self.state, ConnectionState::NoConnection) {
             ConnectionState::Connected(conn) => self.check_in(conn),
@@ -378,7 +412,8 @@ where
         }
     }
 
-    /// Nothing may panic here again, not even a hook. The session is killed, because its timeouts are short.
+    /// Kills the session after a panic on this thread, so that the pool can't reuse it with its shortened timeouts. A
+    /// second panic would abort the process, so the application's hooks must not run.
     fn kill_after_panic(&mut self) {
         match std::mem::replace(&mut self.state, ConnectionState::NoConnection) {
             ConnectionState::Connected(mut conn) => kill_silently(&mut conn),
@@ -387,13 +422,14 @@ where
         }
     }
 
-    /// Kills the session, since its pool may ignore the mark of a broken connection.
+    /// Kills the session. Marking the connection as broken would not be enough, because the pool may ignore that.
     fn discard(&mut self, mut conn: PooledConnection<M>) {
         self.original_timeouts = None;
         kill_silently(&mut conn);
     }
 
-    /// To its pool, as it was.
+    /// Returns the connection to its pool with its original timeouts. If the connection is marked as broken, its
+    /// session is killed instead.
     fn check_in(&mut self, mut conn: PooledConnection<M>) {
         if status::depth(&mut conn).is_err() {
             self.discard(conn);
@@ -408,10 +444,11 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Also after a panic of a hook of the application.
+    /// Releases the lock, disposes of the connection, and closes the worker's mailbox. This also runs if one of the
+    /// application's hooks panics on the worker's thread.
     fn drop(&mut self) {
         let (node, shared, mailbox) = (self.node.clone(), self.shared.clone(), self.id.mailbox);
-        // Also if a hook panics here.
+        // Close the mailbox last, even if a hook panics during the cleanup below.
         let _close_mailbox = scopeguard::guard((), |()| {
             if shared.mailboxes.close(mailbox) {
                 node.decrement_detached();

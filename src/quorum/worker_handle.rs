@@ -1,7 +1,8 @@
-//! A link: a thread that does the I/O with one node for one section.
+//! The handle to a *worker*, which is a thread that does one attempt's I/O with one node.
 //!
-//! A server may go silent, and Diesel's connections wait for it without a limit. So does the thread, but nobody waits
-//! for the thread for longer than a limit. When the server responds again, the thread releases what it holds.
+//! If a server stops responding, a Diesel connection waits for it indefinitely, and the worker blocks. The attempt
+//! stays responsive because it waits for the worker with a time limit, and never joins the thread. When the server
+//! responds again, the worker releases any lock that it holds.
 
 use std::{
     io,
@@ -21,14 +22,14 @@ use super::{
 };
 use crate::driver::connection::AnyConnection;
 
-/// When it is dropped, the thread releases what it holds.
+/// The sending side of a worker's task channel. Dropping the handle makes the worker release its lock and exit.
 pub(super) struct WorkerHandle<M>
 where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
     tasks: Sender<Task<M>>,
-    /// The slot in which the thread's responses arrive.
+    /// The index of the mailbox in which the worker's replies arrive.
     mailbox: usize,
 }
 
@@ -49,7 +50,8 @@ where
         self.mailbox
     }
 
-    /// Returns the task if the thread has ended, because a hook of the application has panicked in it.
+    /// Sends a task to the worker. Returns the task in the error if the worker has exited, which happens when one of
+    /// the application's hooks panics on the worker's thread.
     pub(super) fn send(&self, task: Task<M>) -> Result<(), SendError<Task<M>>> {
         self.tasks.send(task)
     }

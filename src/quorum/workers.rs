@@ -1,4 +1,4 @@
-//! The links of one attempt, and the responses that are awaited from them.
+//! Starts and stops the worker threads of one attempt, and tracks which replies the attempt is waiting for.
 
 use std::{sync::Arc, thread, time::Instant};
 
@@ -17,7 +17,7 @@ use crate::{
     lock::blocking::section::kill_silently,
 };
 
-/// One link to each node, at most.
+/// The workers of one attempt. Each node has at most one current worker.
 pub(super) struct Workers<M>
 where
     M: ManageConnection,
@@ -25,9 +25,11 @@ where
 {
     shared: Arc<Shared<M>>,
     entries: Vec<Entry<M>>,
+    /// The nodes whose workers owe the attempt a reply.
     awaited: NodeSet,
 }
 
+/// A node and its current worker, if it has one.
 struct Entry<M>
 where
     M: ManageConnection,
@@ -35,7 +37,7 @@ where
 {
     node: Arc<Node<M>>,
     worker: Option<WorkerHandle<M>>,
-    /// When the response that is awaited must be there.
+    /// The deadline for the awaited reply, or `None` if the worker may take forever.
     due: Option<Instant>,
 }
 
@@ -49,13 +51,15 @@ where
         Self { shared, entries: nodes.iter().map(empty_entry).collect(), awaited: NodeSet::default() }
     }
 
-    /// Makes a link to the node, unless the node is known to be down.
+    /// Starts a worker for the node. Returns the reason instead if the node is known to be unusable, or if the thread
+    /// can't be started.
     pub(super) fn spawn_if_usable(&mut self, node: usize) -> Result<(), NodeState> {
         self.entries[node].node.check_usable()?;
         self.spawn(node)
     }
 
-    /// Makes a link that probes the node, unless there is a link.
+    /// Starts a worker for the node unless it already has one. During a section, the new worker periodically tries to
+    /// connect and to acquire the lock, without being sent a task.
     pub(super) fn spawn_if_missing(&mut self, node: usize) {
         if self.entries[node].worker.is_none() {
             let _ = self.spawn(node);
@@ -75,13 +79,15 @@ where
         self.entries[node].worker.is_some()
     }
 
-    /// The thread releases what it holds.
+    /// Drops the handle of the node's worker, which makes the worker release its lock and exit. Any further reports
+    /// from that worker about its lock are ignored.
     pub(super) fn stop(&mut self, node: usize) {
         self.shared.members.set_current_worker(node, None);
         self.entries[node].worker = None;
     }
 
-    /// Cuts the link to a thread that may be waiting for a silent server.
+    /// Stops a worker that may be blocked on an unresponsive server. Unlike [`stop`](Self::stop), this counts the
+    /// worker among the node's detached workers until the thread exits.
     pub(super) fn detach(&mut self, node: usize) {
         if let Some(worker) = &self.entries[node].worker {
             self.shared.mailboxes.expect(worker.mailbox());
@@ -89,19 +95,19 @@ where
         }
     }
 
-    /// Sends a task whose response is awaited until `due`.
+    /// Sends a task to the node's worker, and records that the reply must arrive by `due`.
     pub(super) fn request(&mut self, node: usize, task: Task<M>, due: Option<Instant>) {
         self.entries[node].due = due;
         self.awaited.insert(node);
         match &self.entries[node].worker {
             Some(worker) if self.shared.mailboxes.expect(worker.mailbox()) => drop(worker.send(task)),
-            // Nobody responds.
+            // The node has no running worker, so no reply will come. Make the request overdue immediately.
             _ => self.entries[node].due = Some(Instant::now()),
         }
     }
 
-    /// Gives a connection that was lent back to its thread. If that has ended, the connection is closed: by another
-    /// thread, since that may take long.
+    /// Returns a lent connection to the node's worker. If the worker has exited, this kills the connection's session
+    /// instead. The kill runs on a new thread, because it may block for a long time.
     pub(super) fn give_back(&self, node: usize, guard: Box<NodeGuard<M>>) {
         let task = Task::TakeBack(guard);
         let unsent = match &self.entries[node].worker {
@@ -114,24 +120,25 @@ where
         }
     }
 
-    /// When the first of the awaited responses must be there.
+    /// Returns the earliest deadline among the awaited replies.
     pub(super) fn earliest_due(&self) -> Option<Instant> {
         self.awaited.iter().filter_map(|node| self.entries[node].due).min()
     }
 
-    /// The nodes whose responses are late.
+    /// Returns the nodes whose replies have missed their deadlines.
     pub(super) fn overdue(&self) -> NodeSet {
         let now = Instant::now();
         self.awaited.iter().filter(|node| self.entries[*node].due.is_some_and(|due| due <= now)).collect()
     }
 
-    /// Waits for the next response. `None`: none is awaited, or one is late.
+    /// Waits for the next reply. Returns `None` if no reply is awaited, or as soon as any awaited reply is overdue.
     pub(super) fn next_reply_in_time(&mut self) -> Option<(usize, Reply<M>)> {
         let due = self.earliest_due()?;
         self.next_reply(Some(due))
     }
 
-    /// Waits for the next response. `None`: there is none until then.
+    /// Waits for the next reply from any worker, and returns it with the index of its node. Returns `None` if no reply
+    /// arrives before `until`.
     pub(super) fn next_reply(&mut self, until: Option<Instant>) -> Option<(usize, Reply<M>)> {
         let (mailbox, reply) = self.shared.mailboxes.next_reply(until)?;
         let owns_mailbox = |entry: &Entry<M>| entry.worker.as_ref().is_some_and(|worker| worker.mailbox() == mailbox);
@@ -146,13 +153,14 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Nobody awaits the node's response any more. Returns it if it has come at the last moment. Otherwise, the link is
-    /// cut.
+    /// Stops waiting for the node's reply. If the reply arrived at the last moment, this returns it. Otherwise this
+    /// detaches the worker, which will release its lock and exit on its own.
     pub(super) fn stop_waiting_for(&mut self, node: usize) -> Option<Reply<M>> {
         self.awaited.remove(node);
         let entry = &mut self.entries[node];
         let mailbox = entry.worker.as_ref()?.mailbox();
-        // Counted before it is one, because its thread may end at once.
+        // Increment the count before detaching the worker. A detached worker may exit and decrement the count
+        // immediately, which would otherwise underflow.
         entry.node.increment_detached();
         let late = self.shared.mailboxes.stop_waiting(mailbox);
         if !matches!(late, LateReply::Detached) {

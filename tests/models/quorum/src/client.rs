@@ -1,4 +1,4 @@
-//! A client's side: its protocol, its sessions, and the orders that are on their way.
+//! A client's side: its protocol, its sessions, and the commands that are on their way.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -66,7 +66,7 @@ pub enum Session {
     #[default]
     None,
     Alive(Server),
-    /// Killed, or gone with its server. The client learns of it by the next order.
+    /// Killed, or gone with its server. The client learns of it by the next command.
     Dead,
 }
 
@@ -161,7 +161,7 @@ impl Process {
 }
 
 impl Link {
-    /// Returns a number of 8 bits that no other session and order have, as long as there are few servers.
+    /// Returns a number of 8 bits that no other session and command have, as long as there are few servers.
     pub fn code(&self) -> u64 {
         let session = match self.session {
             Session::None => 0,

@@ -20,7 +20,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum What {
     Start,
-    /// The server executes the order. If it is `Connect`, the client hears it at once: nobody else can see the
+    /// The server executes the command. If it is `Connect`, the client hears it at once: nobody else can see the
     /// difference.
     Execute(Command, usize),
     Hear(Response, usize),
@@ -143,7 +143,7 @@ impl Scenario {
         }
     }
 
-    /// What may become of the order, and of its response.
+    /// What may become of the command, and of its response.
     fn of_order(&self, state: &State, client: Client, node: usize, may_happen: &mut impl FnMut(What)) {
         let process = &state.clients[client];
         let link = process.links[node];
@@ -249,7 +249,7 @@ impl Scenario {
     }
 }
 
-/// A client learns of a session's end by an order, or by its pings while it holds the lock.
+/// A client learns of a session's end by a command, or by its pings while it holds the lock.
 fn may_be_out(client: &Process, node: usize) -> bool {
     let link = client.links[node];
     match link.command {

@@ -34,7 +34,7 @@ impl State {
         self.end(scenario, client, Stage::Ended(End::Died));
     }
 
-    /// The client doesn't know what becomes of the session, of its lock, or of the order that was on its way.
+    /// The client doesn't know what becomes of the session, of its lock, or of the command that was on its way.
     pub fn give_up(&mut self, client: Client, node: usize) {
         let link = &mut self.clients[client].links[node];
         let may_still_acquire = matches!(link.command, Pending::Command(Command::Acquire | Command::Wait));
@@ -44,7 +44,7 @@ impl State {
         (link.session, link.command) = (Session::None, Pending::Nothing);
     }
 
-    /// An order of a session that was given up is executed after all.
+    /// A command of a session that was given up is executed after all.
     pub fn execute_late(&mut self, scenario: &Scenario, server: Server, client: Client) {
         let host = &mut self.hosts[server];
         host.strays[client] -= 1;

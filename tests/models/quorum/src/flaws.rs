@@ -1,4 +1,4 @@
-//! The claims find each mistake: in the rules, and in the driver that carries out the orders of the protocol.
+//! The claims find each mistake: in the rules, and in the driver that carries out the commands of the protocol.
 
 use std::collections::BTreeSet;
 

@@ -37,7 +37,7 @@ pub struct Scenario {
 pub enum Fault {
     /// A server forgets all locks and sessions. It is unreachable until it restarts.
     Crash,
-    /// A session is killed. Its client learns of it by the next order.
+    /// A session is killed. Its client learns of it by the next command.
     Kill,
     /// A client gives up a session that is alive, because a response doesn't come.
     Silence,
@@ -50,7 +50,7 @@ pub enum Fault {
 /// All but `Swap`, which has a proof of its own.
 pub const ANY: &[Fault] = &[Fault::Crash, Fault::Kill, Fault::Silence, Fault::Death];
 
-/// A mistake in the rules, or in the driver that carries out the orders of the protocol. The claims must find it.
+/// A mistake in the rules, or in the driver that carries out the commands of the protocol. The claims must find it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Flaw {
     HalfIsEnough,

@@ -9,7 +9,7 @@ pub struct Host {
     pub owner: Option<Owner>,
     /// Whether it crashed, and has not restarted.
     pub is_down: bool,
-    /// How many orders may still acquire the lock for sessions that their clients have given up, by client.
+    /// How many commands may still acquire the lock for sessions that their clients have given up, by client.
     pub strays: [u8; MAX_CLIENTS],
 }
 

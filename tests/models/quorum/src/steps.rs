@@ -1,4 +1,4 @@
-//! The orders of the protocol, and what comes of them.
+//! The commands of the protocol, and what comes of them.
 
 use crate::{
     client::{End, Pending, Session, Stage},
@@ -20,7 +20,7 @@ impl State {
         self.follow(scenario, client, step);
     }
 
-    /// The server executes an order, and its response is on its way.
+    /// The server executes a command, and its response is on its way.
     pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, command: Command) {
         let link = self.clients[client].links[node];
         if command == Command::Connect {
