@@ -67,8 +67,8 @@ pub fn next_token<C: AnyConnection>(
 /// [`SerializationFailure`](diesel::result::DatabaseErrorKind::SerializationFailure)). To avoid deadlocks, always check
 /// the locks in the same order.
 ///
-/// The account needs the `UPDATE` privilege on `named_lock_fences`, because each check increments a counter in that
-/// table.
+/// The account needs the `UPDATE` privilege on `named_lock_fences`, because a check that passes increments a counter in
+/// that table.
 ///
 /// ```no_run
 /// # use diesel::{MysqlConnection, prelude::*};

@@ -40,8 +40,8 @@
 //! # Ok::<_, String>(())
 //! ```
 //!
-//! If the other system is an SQL database, write with `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <=
-//! ?`, and check the number of affected rows. To write to the lock's own database on another connection, use [`check`].
+//! If the other system is an SQL database, use `UPDATE report SET text = ?, token = ? WHERE id = ? AND token <= ?`, and
+//! check the number of affected rows. To write to the lock's own database on another connection, use [`check`].
 //! Writes on the connection that holds the lock need no token, because they fail once its session is gone.
 //!
 //! # The table
@@ -65,10 +65,10 @@
 //!   they are the same lock on MySQL. On MariaDB they are two locks, so a write may be refused unnecessarily, but a
 //!   stale write is never accepted because of this.
 //! * **Tokens that are issued inside Diesel's test transaction** are rolled back with that transaction.
-//! * **Issuing a token commits any transaction that raw SQL has begun**, such as `batch_execute("BEGIN")` or any
-//!   statement after `SET autocommit = 0`. This is because the token must be committed before you use it. If the commit
-//!   of your transaction waits for a backup and `KILL QUERY` interrupts it, the server may roll back without reporting
-//!   an error. So commit your own changes before you call `next_token`.
+//! * **Issuing a token commits any transaction that raw SQL has begun**, whether with `batch_execute("BEGIN")` or with
+//!   any statement after `SET autocommit = 0`. This is because the token must be committed before you use it. If the
+//!   commit that `next_token` sends waits for a backup and `KILL QUERY` interrupts it, the server may roll back your
+//!   changes without reporting an error. So commit your own changes before you call `next_token`.
 
 // `blocking` and `nonblocking` contain the public functions, which are thin wrappers around `protocol`. `protocol`
 // checks the transaction state, calls `sql`, and converts the result into a token or a `FenceError`. `sql` contains the

@@ -127,8 +127,9 @@ impl Statement for NewestToken<'_> {
 /// Any transaction that raw SQL has begun is committed first, so that a failure here can't roll back the application's
 /// changes. That `COMMIT` is always sent, because MySQL has no variable that shows whether a transaction is open.
 ///
-/// If one statement fails, a retry repeats all of them, because the value of `LAST_INSERT_ID()` is undefined after an
-/// error (MySQL manual, "Information Functions"). The retry may skip a token, which does no harm.
+/// If any of the statements that issue and read the token fails, a retry repeats all of them, because the value of
+/// `LAST_INSERT_ID()` is undefined after an error (MySQL manual, "Information Functions"). The retry may skip a token,
+/// which does no harm.
 pub(crate) async fn next_token<D: Driver<C>, C>(
     conn: &mut C,
     lock: &LockName,
@@ -161,7 +162,7 @@ pub(crate) async fn locked_token<D: Driver<C>, C>(conn: &mut C, key: &[u8], toke
 /// before we conclude that the lock has no token.
 async fn locked_token_once<D: Driver<C>, C>(conn: &mut C, key: &[u8], token: u64) -> QueryResult<Option<u64>> {
     if D::IS_ASYNC {
-        // If the application has cancelled a statement, its response is still in the socket, and the `UPDATE` could
+        // If the application has cancelled a statement, its response may still be unread, and the `UPDATE` could
         // mistake that response for its own. Send a ping first, because a ping carries a nonce that detects this.
         D::query(conn, &Ping).await?;
     }

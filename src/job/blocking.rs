@@ -56,8 +56,8 @@ impl SingletonJob {
     /// The call ends there if the job is certainly not due. That requires that the last run has ended, and that the
     /// session reads the ledger's latest committed state.
     ///
-    /// On a connection with a warm statement cache, a run with a ledger takes thirteen round trips, or
-    /// three if the job is not due. A run without a ledger takes two. `lock_per_key` adds five round trips to a run,
+    /// On a connection with a warm statement cache, a job with a ledger takes thirteen round trips for a run, or three
+    /// if it is not due. A job without a ledger takes two. `lock_per_key` adds five round trips to a run,
     /// and `per_database` adds two.
     ///
     /// If `KILL QUERY` interrupts a statement on the ledger, the statement is retried, for up to 20 attempts in all.
@@ -150,7 +150,7 @@ impl SingletonJob {
     /// Runs the job like [`run_with`](Self::run_with), while a background thread keeps the session alive. `work` can
     /// therefore take any amount of time.
     ///
-    /// A background thread pings `conn` at least once a second, so `work` needs a separate connection for its queries.
+    /// The thread pings `conn` at least once a second, so `work` needs a separate connection for its queries.
     /// `work` receives a [`Watch`], which reports the lock as lost once a ping has failed, or once no ping has had a
     /// response within the [idle limit](Self::idle_limit). Another host may then be running the job. `work` is not
     /// interrupted, so check the watch between steps. [The guide](crate::docs::jobs) begins with an example.
@@ -189,8 +189,8 @@ impl SingletonJob {
     ///   otherwise the last run for any key.
     ///
     /// This method does not acquire or wait for a lock, and changes nothing, so it is suitable for a health check. On a
-    /// connection with a warm statement cache, it takes two round trips, or three if the run has not
-    /// ended, or six if the run is abandoned.
+    /// connection with a warm statement cache, it takes two round trips if the last run has ended, three if that run is
+    /// in progress, and six if it is abandoned.
     ///
     /// Call `status` outside a transaction. A transaction may see an outdated ledger, in which a run that has ended
     /// looks abandoned. In a session without autocommit, any read begins a transaction, so commit first.

@@ -1,7 +1,7 @@
 //! Flags that describe a run and have no column of their own in the ledger.
 //!
-//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Older
-//! releases only test whether that column equals `runs`, so they ignore the flags and can use the same table.
+//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Releases
+//! before 0.2.1 at most test whether that column equals `runs`, so they ignore the flags and can use the same table.
 //!
 //! The stored flags become invalid when any release starts another run, because the run number then no longer matches.
 //! `make_due` removes the flags by overwriting the column.
@@ -14,10 +14,10 @@ pub(super) const UNIT: u64 = 1_000_000_000_000_000;
 pub(super) struct RunFlags {
     pub(super) is_for_key: bool,
     pub(super) is_for_period: bool,
-    /// Whether the job is given up if this run fails.
+    /// Whether the period, key or interval is given up if this run fails.
     pub(super) is_last_if_failed: bool,
-    /// Whether the job is given up if this run is abandoned. The flags are recorded at the start of the run, because a
-    /// run that is killed can't record anything later.
+    /// Whether the period, key or interval is given up if this run is abandoned. The flags are recorded at the start
+    /// of the run, because a run that is killed can't record anything later.
     pub(super) is_last_if_abandoned: bool,
 }
 

@@ -187,8 +187,8 @@ impl SingletonJob {
     /// [`wait_for_lock`](Self::wait_for_lock).
     ///
     /// See the blocking [`SingletonJob::run`](crate::job::SingletonJob::run) for what is recorded in the ledger, and
-    /// when. On a connection with a warm statement cache, a run with a ledger takes fifteen round trips,
-    /// or four if the job is not due.
+    /// when. On a connection with a warm statement cache, a job with a ledger takes fifteen round trips for a run, or
+    /// four if it is not due.
     ///
     /// If the future is dropped, the session is [closed](crate::nonblocking#cancellation), and the run shows as
     /// [`Abandoned`](super::JobState::Abandoned), as if its process had been killed.
@@ -264,8 +264,8 @@ impl SingletonJob {
     }
 
     /// Runs the job while pings keep the session alive, like
-    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive). Write the closure as `async |watch,
-    /// run| …`.
+    /// [`SingletonJob::run_kept_alive`](crate::job::SingletonJob::run_kept_alive). The closure receives a [`Watch`] and
+    /// a [`JobRun`], so write it as `async |watch, run| …`.
     ///
     /// The task that runs `work` also sends the pings, so `work` must not block its thread. Move long computations to
     /// `spawn_blocking`, and call [`Watch::is_lost`] between steps.

@@ -44,8 +44,8 @@ pub enum JobOutcome<T> {
     Busy(Option<SessionInfo>),
     /// The job is not due. The closure has not run.
     ///
-    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. It may also have been
-    /// given up, unless you set [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
+    /// **`NotDue` does not mean that the job has succeeded.** The job may be waiting for a retry. A job that was given
+    /// up also returns `NotDue`, unless you set [`fail_if_given_up`](crate::job::SingletonJob::fail_if_given_up).
     NotDue {
         /// When the job is due next, according to the server's clock. `None` if this key has succeeded or has used all
         /// of its attempts.
@@ -81,7 +81,7 @@ pub struct JobRun {
     pub key: Option<String>,
     /// The number of this attempt for the period, key or interval, counted across all machines and starting at 1.
     ///
-    /// For a job with an interval, the number never exceeds 2 unless the ledger has been
+    /// For a job with an interval and no key, the number never exceeds 2 unless the ledger has been
     /// [upgraded](crate::docs::upgrading).
     pub attempt: u64,
 }
@@ -106,8 +106,8 @@ pub struct JobStatus {
     pub connection_id: ConnectionId,
     /// When the last successful run ended.
     ///
-    /// Only the last run is recorded if the ledger is not [upgraded](crate::docs::upgrading), or if an older release
-    /// of this crate runs the job. After two such runs in a row, `last_success` and `failures` don't include the
+    /// Only the last run is recorded if the ledger is not [upgraded](crate::docs::upgrading), or if version 0.1 of
+    /// this crate runs the job. After two such runs in a row, `last_success` and `failures` don't include the
     /// first one.
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
@@ -117,8 +117,9 @@ pub struct JobStatus {
     /// `given_up` stays true until the next run starts, or until you call
     /// [`make_due`](crate::job::SingletonJob::make_due).
     ///
-    /// Older releases of this crate don't record that an attempt was the last one, and neither does a ledger that is
-    /// not upgraded. For such runs, `given_up` depends only on the options of the job on which you call `status`.
+    /// Releases of this crate before 0.2.1 don't record that an attempt was the last one, and neither does a ledger
+    /// that is not upgraded. For such runs, `given_up` depends only on the options of the job on which you call
+    /// `status`.
     pub given_up: bool,
 }
 

@@ -6,8 +6,8 @@
 //! job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in progress, so
 //! machines with and without `lock_per_key` never run the same key at once.
 //!
-//! Older releases don't know about key locks. A `CHECK` constraint on the ledger stops them from starting a key that is
-//! running under its key lock.
+//! Version 0.1 of this crate doesn't know about key locks. A `CHECK` constraint on the ledger stops that version from
+//! starting a key that is running under its key lock. MySQL enforces the constraint only from 8.0.16 on.
 
 use std::{
     any::Any,
@@ -188,7 +188,7 @@ impl SingletonJob {
         if self.needs_upgrade() || self.wait.is_some() {
             is_final || !row.is_for_key() && !self.depends_on_job_row()
         } else {
-            // A job that uses only the options of the first releases reports `Busy` whenever its lock is held. So it
+            // A job that uses only the options of version 0.1 reports `Busy` whenever its lock is held. So it
             // may report `NotDue` here only if the lock was free.
             is_final && row.reader.saw_lock_free
         }
@@ -277,7 +277,7 @@ impl SingletonJob {
     /// Records the closure's success or failure in the ledger, and returns the outcome of the run.
     ///
     /// `section` is the result of the nested section in which the closure ran. That section has already rolled back any
-    /// transaction that the closure left open, and has an error if the lock was lost.
+    /// Diesel transaction that the closure left open, and has an error if the lock was lost.
     pub(super) async fn finish_run<D, C, T, E>(
         &self,
         conn: &mut C,
@@ -349,8 +349,9 @@ impl SingletonJob {
     /// idle limit may have caused the loss of the lock, the limit is added to the `Lost` error.
     fn closure_result<T, E: From<JobError>>(&self, section: Section<Result<T, E>>) -> Result<T, E> {
         let Some(mut error) = section.error else { return section.value };
-        // The server measures idle time from the last statement, which was sent before the closure started. The limit
-        // can therefore expire in a shorter section, so compare with half of the limit.
+        // The server measures idle time from the last statement, which may have been sent before the closure started.
+        // The session can therefore time out although the closure ran for less than the limit, so compare with half of
+        // the limit.
         if let NamedLockError::Lost { idle_limit, source: Some(_), .. } = &mut error
             && !self.is_kept_alive
             && self.lock.idle_limit.is_some_and(|limit| section.held >= limit / 2)

@@ -1,8 +1,8 @@
 //! Interprets one row of the ledger.
 //!
-//! Older releases write only the original columns, and leave the columns in [`Tracked`] unchanged. Those newer columns
-//! therefore describe the last run only if `tracked_run` equals `runs`. A run that did not update them is called
-//! *untracked*.
+//! Version 0.1 of this crate writes only the original columns, and leaves the columns in [`Tracked`] unchanged. Those
+//! newer columns therefore describe the last run only if `tracked_run` equals `runs`. A run that did not update them is
+//! called *untracked*.
 
 use std::time::SystemTime;
 
@@ -52,8 +52,8 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// The total number of runs of the keys that an older release has started since the run in the period row. It is
-    /// set only in a job row that such a key has overwritten.
+    /// The sum of `runs` over all keys that an older release has started since the run in the period row. This field
+    /// is set only in a job row that such a key has overwritten.
     pub(super) old_key_runs: Option<u64>,
 }
 
@@ -102,8 +102,8 @@ impl Row {
         RunFlags::decode(self.tracked.waived_run?, self.runs)
     }
 
-    /// Marks this period row as waived if `make_due` was called since its run started. That is detected in the job row
-    /// `job`, because the job row is where every release records `make_due`.
+    /// Marks this period row as waived if `make_due` was called since its run started. The call is detected in the job
+    /// row `job`, because version 0.2.0 does not record `make_due` in the period row.
     pub(super) fn inherit_waiver(&mut self, job: &Self) {
         if job.tracked.waived_run.is_some_and(|run| (self.runs..=job.runs).contains(&run)) {
             self.tracked.waived_run = Some(self.runs);
@@ -132,12 +132,12 @@ impl Row {
         self.tracked.run.is_some()
     }
 
-    /// Returns the number of latest runs that did not update the [`Tracked`] columns.
+    /// Returns how many runs have started since the last run that updated the [`Tracked`] columns.
     fn untracked_runs(&self) -> u64 {
         self.runs.saturating_sub(self.tracked.run.unwrap_or(0))
     }
 
-    /// Returns the lock that the row stores for its unfinished run. If none is stored, the run's lock has the job's
+    /// Returns the lock that the row stores for its unfinished run. `None` means that the run's lock has the job's
     /// name.
     pub(super) fn lock(&self) -> Option<LockName> {
         let name = self.tracked.key_lock.as_ref().filter(|_| self.untracked_runs() == 0)?;

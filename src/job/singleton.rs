@@ -78,9 +78,10 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///
 /// # What it does not promise
 ///
-/// * **A job does not run exactly once.** A run that fails or is killed has done a part of its work, and by default the
-///   job is immediately due again. You can change that with [`no_retry_after_failure`](Self::no_retry_after_failure)
-///   and [`retry_abandoned_after`](Self::retry_abandoned_after).
+/// * **A job is not guaranteed to run exactly once.** A run that fails or is killed has done a part of its work, and by
+///   default the job is immediately due again. You can change that with
+///   [`no_retry_after_failure`](Self::no_retry_after_failure) and
+///   [`retry_abandoned_after`](Self::retry_abandoned_after).
 /// * **A run is not exclusive after its session has ended.** The server releases the lock when the session ends. Even
 ///   if the closure continues, the run counts as abandoned, and another machine may start the job. The first machine
 ///   finds out at the end of its run, when it gets [`NamedLockError::Lost`].
@@ -95,8 +96,9 @@ use crate::{error::NamedLockError, lock::NamedLock, name::LockName};
 ///
 /// # Transactions by raw SQL, and sessions without autocommit
 ///
-/// Diesel does not know about a transaction that raw SQL has begun, such as `batch_execute("BEGIN")` or any statement
-/// after `SET autocommit = 0`. Writes to the ledger must not become part of such a transaction, so a job with a ledger:
+/// Diesel does not know about a transaction that raw SQL has begun, whether with `batch_execute("BEGIN")` or with any
+/// statement after `SET autocommit = 0`. Writes to the ledger must not become part of such a transaction, so a job with
+/// a ledger:
 ///
 /// * **commits** any uncommitted changes when [`run`](Self::run) is called,
 /// * **commits** the closure's uncommitted changes if the closure returns `Ok`, atomically with the record of the run's
@@ -251,11 +253,12 @@ impl SingletonJob {
     /// Gives each [key](Self::once_for) its own lock. Different keys can then run in parallel, and
     /// [`Busy`](super::JobOutcome::Busy) refers to the key that you asked for.
     ///
-    /// A run still holds the job's shared lock briefly, while it records its start. This prevents a key from running
-    /// twice when only some machines use `lock_per_key`. A machine without the option holds the shared lock for its
-    /// whole run. If a call can't acquire the shared lock within 10 seconds, or within the timeout of
-    /// [`wait_for_lock`](Self::wait_for_lock) if that is longer, it returns [`JobError::OtherKeyRunning`]. For machines
-    /// with an older release, see [Upgrading](crate::docs::upgrading).
+    /// While a run records its start, it also briefly holds the job's lock, which is common to all keys. This prevents
+    /// a key from running twice when only some machines use `lock_per_key`. A machine without the option holds the
+    /// job's lock for its whole run. A call waits for the job's lock for 10 seconds, or for the timeout of
+    /// [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and the key still has to be run,
+    /// the call returns [`JobError::OtherKeyRunning`]. For machines with an older release, see
+    /// [Upgrading](crate::docs::upgrading).
     ///
     /// If a host vanishes while it records the start of a key, no other key can start until that host's
     /// [`idle_limit`](Self::idle_limit) has expired.

@@ -1,8 +1,9 @@
 //! Combines the ledger rows of one job, and determines which row describes the job's last period.
 //!
-//! Older releases record a period in the job row, and overwrite that row whenever they run a key. This release
-//! therefore writes the run of a period to two rows. One is the job row, where older releases look for it. The other is
-//! the *period row*, which has a reserved key, so older releases treat it as an unrelated key and leave it alone.
+//! Version 0.2.0 of this crate records a period only in the job row, and all releases before 0.2.1 overwrite that row
+//! whenever they run a key. This release therefore writes the run of a period to two rows. One is the job row, where
+//! 0.2.0 looks for it. The other is the *period row*, which has a reserved key, so older releases treat it as an
+//! unrelated key and leave it alone.
 //!
 //! If a job has periods, this release does not write the runs of its keys to the job row, unless they use
 //! `at_most_every`.
@@ -48,8 +49,8 @@ impl Snapshot {
         self.reader().is_some_and(|reader| reader.autocommits)
     }
 
-    /// Returns whether the job has a period that was recorded in this release's format. Periods that only older
-    /// releases have run are not detected here.
+    /// Returns whether the job has a period that was recorded in this release's format. Periods that only version 0.2.0
+    /// has run are not detected here.
     pub(super) fn has_periods(&self) -> bool {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }
@@ -57,8 +58,8 @@ impl Snapshot {
     /// Returns the row with the last run that counts for a period. That is the period row if only keys have run since
     /// it was written, and otherwise the job row.
     ///
-    /// If an older release has run a period and then a key, the key has overwritten the only record of that period. The
-    /// key's run then counts for the period, as it does in the older release.
+    /// If version 0.2.0 has run a period and then a key, the key has overwritten the only record of that period. The
+    /// key's run then counts for the period, as it does in 0.2.0.
     pub(super) fn last_period(&self) -> Option<&Row> {
         let job = self.job.as_ref()?;
         let runs_since = job.runs.saturating_sub(self.period.as_ref().map_or(0, |row| row.runs));

@@ -145,7 +145,7 @@ impl SingletonJob {
     /// Returns the values that the start of a run writes: first for the job row, then for the key row or period row.
     fn start_values(&self, snapshot: &Snapshot, is_in_job_row: bool) -> [Values; 2] {
         // Normally, `key_lock` is stored only if the lock differs from the job's name. But a key that skips the job row
-        // always stores its lock, because older releases would otherwise consider the run abandoned.
+        // always stores its lock, because version 0.2.0 would otherwise consider the run abandoned.
         let lock = Some(self.lock_name()).filter(|lock| lock != self.name() || !is_in_job_row);
         let next_run = |row: Option<&Row>| row.map_or(1, |row| row.runs.saturating_add(1));
         let values_after = |row: Option<&Row>, can_give_up: bool| {
