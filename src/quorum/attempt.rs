@@ -178,7 +178,8 @@ where
     /// the home fails, this tries the next suitable member. Returns `None` if the lock is lost.
     ///
     /// Another server may have been promoted to primary since the attempt connected. So if a node's cached server info
-    /// is stale, its worker reads the info again, and the home is chosen anew.
+    /// is stale, its worker reads the info again, and the home is chosen anew. The
+    /// [`preferred_home`](Self::preferred_home) is used without this check.
     pub(super) fn lend(&mut self) -> Option<(usize, Box<NodeGuard<M>>)> {
         let mut fresh: NodeSet = self.all_nodes().iter().filter(|node| self.records[*node].has_fresh_info()).collect();
         while let Some(node) = self.home(fresh) {
@@ -194,8 +195,8 @@ where
                         _ => "no response in time".to_owned(),
                     };
                     self.shared.members.remove_node(node, reason);
-                    // The node may recover before the section ends, so start a new worker for it. The old worker can't
-                    // be reused, because it has exited if one of the application's hooks panicked.
+                    // The node may recover before the section ends, so it needs a worker. Start a new one, because
+                    // the old worker has exited if one of the application's hooks panicked on its thread.
                     self.workers.stop(node);
                     self.workers.spawn_if_missing(node);
                     continue;
@@ -211,8 +212,8 @@ where
         None
     }
 
-    /// Returns a connection that [`lend`](Self::lend) borrowed to its worker, and records whether the closure left a
-    /// transaction open on it.
+    /// Gives the connection from [`lend`](Self::lend) back to its worker, and records whether the closure left a
+    /// transaction open on that connection.
     pub(super) fn take_back(&mut self, node: usize, mut guard: Box<NodeGuard<M>>, has_panicked: bool) {
         match guard.transaction_left_open() {
             Some(error) => self.left_open = Some((node, error)),

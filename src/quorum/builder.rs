@@ -38,7 +38,7 @@ where
     /// make each pool larger than the number of different locks that this process waits for or holds at the same time.
     ///
     /// During an outage, r2d2 pauses between its attempts to connect. A pause lasts up to half of the pool's
-    /// `connection_timeout`, which makes 15 seconds by default. Shorten `connection_timeout` if you want a recovered
+    /// `connection_timeout`, so up to 15 seconds by default. Shorten `connection_timeout` if you want a recovered
     /// node to be used again sooner.
     pub fn node(mut self, name: impl Into<String>, pool: Pool<M>) -> Self {
         self.nodes.push((name.into(), pool));
@@ -66,7 +66,8 @@ where
     }
 
     /// Sets how long a node may take to provide a connection, to acquire a lock without waiting, or to release a lock.
-    /// If a node takes longer, the section continues without it. Later sections skip the node until it responds again.
+    /// If a node takes longer, it counts as [`Silent`](super::NodeState::Silent), and the section continues without it.
+    /// Later sections skip the node until it responds again.
     ///
     /// Defaults to [`Quorum::DEFAULT_ANSWER_WITHIN`].
     pub fn answer_within(mut self, time: Duration) -> Self {

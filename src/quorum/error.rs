@@ -88,13 +88,13 @@ pub enum QuorumError {
         nodes: Vec<NodeReport>,
     },
 
-    /// An error that is not specific to quorums. It is one of these:
+    /// An error that is not specific to quorums. The quorum returns it in these cases:
     ///
     /// * The lock's name or idle limit is invalid.
     /// * The section would wait for itself ([`AlreadyHeld`](NamedLockError::AlreadyHeld) or
     ///   [`Deadlock`](NamedLockError::Deadlock)).
     /// * The closure left a transaction open ([`TransactionLeftOpen`](NamedLockError::TransactionLeftOpen)).
-    /// * The closure returned a Diesel error ([`Database`](NamedLockError::Database)).
+    /// * The closure returned a Diesel error ([`Database`](NamedLockError::Database)) or any other [`NamedLockError`].
     #[error(transparent)]
     Lock(NamedLockError),
 }
@@ -242,7 +242,7 @@ impl From<Diesel> for QuorumError {
 }
 
 /// Lets you use a quorum in a function that returns Diesel's error type. An error that did not come from Diesel is
-/// wrapped in a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError). Converting the result back to a
+/// wrapped in a [`QueryBuilderError`](diesel::result::Error::QueryBuilderError). Converting that wrapper back to a
 /// [`QuorumError`] recovers the original error.
 impl From<QuorumError> for Diesel {
     fn from(error: QuorumError) -> Self {

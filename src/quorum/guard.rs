@@ -126,9 +126,9 @@ where
         }
     }
 
-    /// Returns whether the lock is known to be lost. The lock is lost when fewer than a majority of the nodes still
-    /// hold it, or when the required home no longer holds it. Once this method has returned `true`, it always returns
-    /// `true`, and [`release`](Self::release) returns [`QuorumError::Lost`].
+    /// Returns whether the lock is known to be lost. The lock is lost when so many nodes have lost it or stopped
+    /// responding that the rest are not a majority. Losing the required home also loses the lock. Once this method has
+    /// returned `true`, it always returns `true`, and [`release`](Self::release) returns [`QuorumError::Lost`].
     ///
     /// This method does no I/O. The background threads notice a killed session within a third of the [idle
     /// limit](crate::NamedLock::idle_limit), and an unresponsive node within two thirds of it.

@@ -12,7 +12,7 @@ use super::{membership::Membership, node_set::NodeSet, protocol::Rules};
 pub(super) struct MemberTracker {
     rules: Rules,
     state: Mutex<State>,
-    /// Wakes the threads in `wait_until_lost` when a node reports a loss or the lock is released.
+    /// Wakes the threads in `wait_until_lost` when a node reports a loss, and when the lock is forfeited or released.
     lost_signal: Condvar,
 }
 
@@ -129,7 +129,7 @@ impl MemberTracker {
             return;
         }
         (state.last_contact[node], state.loss_reasons[node]) = (sent_at, None);
-        // Remove the members that have been silent for too long first, so that their confirmations can't help a
+        // Remove the members that have been silent for too long first, so that their earlier confirmations can't help a
         // candidate to become a member.
         state.current();
         let Some(membership) = state.running_membership() else { return };
@@ -169,8 +169,8 @@ impl MemberTracker {
         self.lost_signal.notify_all();
     }
 
-    /// Declares the lock lost on all nodes. Each worker then releases its lock at its next periodic check. Does nothing
-    /// if the section has already ended.
+    /// Declares the lock lost on all nodes. Each worker then releases its lock at its next periodic check, unless the
+    /// closure has its connection. Does nothing if the section has already ended.
     pub(super) fn forfeit_lock(&self, reason: String) {
         let mut state = self.lock();
         let Some(membership) = state.running_membership() else { return };

@@ -13,11 +13,11 @@
 //   set. `Rules::is_enough` decides this.
 // * An *attempt* is one try to acquire the lock on enough nodes. A successful attempt lives on inside the
 //   `QuorumGuard`, and later releases the lock.
-// * A *member* is a node that counts towards the majority during a section. A *candidate* is a node whose lock was
-//   acquired after the section began, and which does not count yet.
+// * A *member* is a node that counts towards the majority during a section. A *candidate* is a node that holds the lock
+//   but does not count yet, because it granted the lock during the section or responded again after being removed.
 // * The *home* is the member whose connection the closure uses.
-// * The *response time limit* is the `answer_within` setting. A node that takes longer to carry out a command is marked
-//   as *down*, and new attempts skip the node until it responds again.
+// * The *response time limit* is the `answer_within` setting. It does not include the time spent waiting for a busy
+//   lock. A node that misses this limit is marked as *down*, and new attempts skip the node until it responds again.
 // * The application's *hooks* are callbacks such as Diesel's instrumentation, which run on whichever thread uses a
 //   connection, and may panic there.
 //
@@ -60,13 +60,15 @@
 //
 // 1. The caller waits behind the other threads of this process that want the same lock, and then until the pools have
 //    room for another section (`admission.rs`).
-// 2. An attempt connects to all nodes, waits for the lock on the first usable node, and then tries the other nodes
-//    (`protocol.rs`). If too few nodes are usable, `Quorum::enter` pauses and starts a new attempt, until the deadline.
+// 2. An attempt connects to all usable nodes, waits for the lock on the first of them, and then tries the other nodes
+//    without waiting (`protocol.rs`). If too many nodes are busy, the attempt waits for one node at a time, in order.
+//    If too few nodes are usable, `Quorum::enter` pauses and starts a new attempt, until the deadline.
 // 3. The section begins, and the nodes that granted the lock become its members. The home's worker lends its connection
 //    to the closure.
 // 4. Each worker checks three times per idle limit that its session still holds the lock. A member is removed if its
-//    session has lost the lock or stays silent, and its worker then tries to acquire the lock again. If too few members
-//    remain at any point, the lock is lost permanently.
+//    session has lost the lock or stays silent. A worker whose session does not hold the lock tries to acquire it,
+//    unless the closure has that worker's connection. If too few members remain at any point, the lock is lost
+//    permanently.
 // 5. When the section ends, the set of members is frozen, and each member releases the lock. The result is `Ok` only if
 //    enough members confirm that their sessions held the lock until that release.
 //
@@ -75,26 +77,31 @@
 //
 // ## Why two sections that return `Ok` can't overlap
 //
+// This argument assumes that all clients have the same nodes, and that each node always leads to the same server.
+//
 // A server grants a named lock to one session at a time, and any two majorities of the same nodes have a node in
 // common. So two clients can never hold the lock on a majority at the same moment. It remains to show that a section
 // that returns `Ok` held a majority for its whole duration.
 //
-// A session that loses a named lock does not get it back unless it acquires the lock again. So a confirmed release
-// proves that the session held the lock without interruption since the grant. If a majority of the original members
-// confirm their releases, that majority was held throughout the section.
+// A session that loses a named lock does not get it back unless it acquires the lock again. A worker does that only for
+// a node that is not a member, and the set of members is frozen before the release starts. So when a member
+// confirms a check or its release, its session has held the lock without interruption since the grant. If enough nodes
+// were members from the start and confirm their releases, they held the lock throughout the section.
 //
 // A node that is acquired in the middle of a section needs more proof, because another client may have held a majority
 // before the grant. Such a candidate becomes a member only after enough members have confirmed their locks in queries
-// that were sent after the grant. Those confirmations show that the majority was still intact when the candidate was
-// acquired, so there is no gap.
+// that were sent after the grant. Those members still held the lock at the moment of the grant, so the section had a
+// majority up to that moment. By induction, this is also true if some of those members were once candidates themselves.
+// The members that confirm the release cover the rest of the section, from the latest of their grants to the end.
 //
 // Mutual exclusion does not depend on any time limit, because a timeout can only remove a node from the count, and can
 // never add a node. Note that the guarantee does not cover a section that returns `Lost`, whose closure may still be
 // running when the next holder starts.
 //
-// `tests/models/quorum` model-checks that `Ok` sections never overlap and that clients never deadlock. The model
-// includes the real `protocol.rs`, `membership.rs` and `node_set.rs`. Those three files must therefore stay free of
-// I/O, clocks, threads and imports from the rest of the crate.
+// `tests/models/quorum` model-checks that `Ok` sections never overlap and that clients never deadlock, in scenarios
+// with a few clients, nodes and faults. The model includes the real `protocol.rs`, `membership.rs` and `node_set.rs`.
+// Those three files must therefore stay free of I/O, clocks, threads and imports from the rest of the crate. The model
+// only imitates `Attempt`, `Worker` and `MemberTracker`, so it can't find a bug in their code.
 
 mod admission;
 mod attempt;

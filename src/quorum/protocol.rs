@@ -85,7 +85,8 @@ pub struct Protocol {
     /// The nodes that have not failed in this attempt. A failed node stays excluded until the next attempt, because
     /// waiting for it later, while holding higher nodes, could deadlock.
     live: NodeSet,
-    /// The nodes that granted the lock, and have not released it or failed since.
+    /// The nodes that granted the lock, and have not released it or failed since. `finish` replaces this set with the
+    /// section's final members.
     held: NodeSet,
     /// The nodes on which another session was found to hold the lock.
     busy: NodeSet,
@@ -232,7 +233,8 @@ impl Protocol {
         self.start_round(Phase::TryingOthers, Command::Acquire, self.live - self.held)
     }
 
-    /// Starts the section if enough nodes hold the lock, and otherwise prepares to wait for the lowest busy node.
+    /// Starts the section if enough nodes hold the lock. Otherwise this prepares to wait for the lowest busy node, or
+    /// aborts the attempt if no node is busy.
     ///
     /// Two clients may each hold some of the nodes. To avoid a deadlock, a client must not wait for a node while it
     /// holds a higher node, so this releases the nodes above the busy node.

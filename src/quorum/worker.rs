@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// A node counts as lost after this many check intervals without a confirmation. The server frees the lock of a silent
-/// session only after the whole idle limit, which is three intervals.
+/// session only after the session's whole `wait_timeout`, which is three intervals.
 const MAX_MISSED_CHECKS: u32 = 2;
 
 /// The state of the thread that does one attempt's I/O with one node.
@@ -163,7 +163,7 @@ where
     ///
     /// If the session has acquired the lock, this verifies that it still holds the lock, and reports the result.
     /// Otherwise the worker tries to acquire the lock if the section is running, and only pings its connection at other
-    /// times.
+    /// times. If the section has forfeited its lock, the worker releases the lock instead of checking anything.
     fn check_session(&mut self) {
         let (members, sent_at) = (self.shared.members.clone(), Instant::now());
         match self.state {
