@@ -14,7 +14,7 @@ use scopeguard::ScopeGuard;
 use super::{connection::AnyConnection, hook, kind::wraps_async};
 use crate::statement::backend::NamedLockBackend;
 
-/// How often the probe of the cache setting is attempted, because `KILL QUERY` may interrupt it.
+/// The maximum number of attempts to probe the cache setting. `KILL QUERY` may interrupt the probe, so it is retried.
 const PROBE_ATTEMPTS: usize = 10;
 
 /// Calls `send`, which sends a cached query, and clears the cache if the query fails.

@@ -30,7 +30,7 @@ use crate::statement::{
     session::kill_own,
 };
 
-/// The argument of the async driver, which is either a bare connection or a [`Closable`] around one.
+/// The connection argument of the async driver's methods. It is either a bare connection or a [`Closable`] around one.
 pub(crate) trait Handle {
     type Conn: AnyConnection;
 

@@ -126,8 +126,8 @@ pub(crate) trait Driver<C> {
     ///
     /// # Errors
     ///
-    /// Returns `BrokenTransactionManager` if the connection is marked as broken, so that Diesel no longer knows the
-    /// depth.
+    /// Returns `BrokenTransactionManager` if Diesel no longer knows the depth, because the connection is marked as
+    /// broken or an async transaction statement was cancelled.
     fn depth(conn: &mut C) -> QueryResult<u32>;
 
     /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.

@@ -23,7 +23,7 @@ pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
 pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
-    // Diesel reports a connection with an open transaction as broken, unless that transaction is a test transaction.
+    // `is_broken_transaction_manager` returns `true` for any open transaction, except for a test transaction.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 

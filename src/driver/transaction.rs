@@ -36,7 +36,7 @@ pub(crate) async fn commit<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     if D::is_in_test_transaction(conn) { Ok(()) } else { D::change(conn, Commit).await.map(drop) }
 }
 
-/// Commits before the first query of a job or for a fencing token, when there is seldom anything to commit. Unlike
+/// Commits before a job or a fence sends its first query, when there is seldom anything to commit. Unlike
 /// [`commit`], this has a time limit on an async connection, so it detects a connection that is dead.
 pub(crate) async fn commit_first<D: Driver<C>, C>(conn: &mut C) -> Result<(), Failed> {
     if D::is_in_test_transaction(conn) {

@@ -41,15 +41,16 @@ pub(crate) struct Request {
     pub(crate) first_wait: Timeout,
     pub(crate) reentrant: bool,
     pub(crate) idle_limit: Option<IdleLimit>,
-    /// For permits and shared locks, the slots to acquire some or all of. They replace the tracker's names.
+    /// The slots of permits or of a shared lock. If this is set, the section acquires some or all of these slots
+    /// instead of the tracker's names.
     pub(crate) slots: Option<Arc<Slots>>,
 }
 
 impl Request {
     /// Returns whether this request must take its turn in a pool's in-process queue.
     ///
-    /// A request for a permit that does not wait skips the queue, because a permit may be free even while another
-    /// caller is acquiring one.
+    /// A request skips the queue if it is for a permit and does not wait, because a permit may be free even while
+    /// another caller is acquiring one.
     pub(crate) fn is_in_line(&self) -> bool {
         self.deadline.waits() || self.is_exclusive()
     }
@@ -60,7 +61,8 @@ impl Request {
     }
 }
 
-/// Returns an error if a section can't begin because the connection is in a transaction or is broken. Does no I/O.
+/// Returns an error if a section can't begin, because Diesel knows of an open transaction or the connection is marked
+/// as broken. Does no I/O.
 pub(crate) fn check<D: Driver<C>, C>(conn: &mut C, name: &LockName) -> Result<(), NamedLockError> {
     match D::depth(conn) {
         Ok(0) => Ok(()),

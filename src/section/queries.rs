@@ -117,7 +117,8 @@ pub(crate) async fn ping<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
 /// that may be a demoted primary.
 ///
 /// `innodb_read_only` changes only with a restart, and querying it each time would fill MariaDB's slow log. So if
-/// `was_checked` says that this session was checked before, the full query is sent only to confirm a promotion.
+/// `was_checked` says that this session was checked before, the query that includes this variable on MariaDB is
+/// sent only to confirm that a read-only server has become writable.
 pub(crate) async fn is_writable<D: Driver<C>, C>(
     conn: &mut C,
     is_required: &AtomicBool,

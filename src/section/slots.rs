@@ -44,7 +44,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_TURNSTILE_PAUSE: u64 = 44;
 
 impl LockTracker {
-    /// Acquires any `wanted` of the slots.
+    /// Acquires `wanted` slots. It does not matter which ones.
     pub(super) async fn acquire_slots<D: Driver<C>, C>(
         &mut self,
         conn: &mut C,
@@ -281,7 +281,7 @@ impl LockTracker {
     /// Finds out which of the turnstile and the slots the session holds after a statement with no clear response.
     ///
     /// If the session is known to have held none of them before, the locks that it holds now are recorded for release.
-    /// Otherwise they may belong to an outer section, so the session is killed, as in
+    /// Otherwise such locks may belong to an outer section, so the session is killed if it holds any, as in
     /// [`resolve_doubt`](Self::resolve_doubt).
     pub(super) async fn resolve_slots<D: Driver<C>, C>(&mut self, conn: &mut C, slots: &Slots) {
         let Ok(session) = who_am_i::<D, C>(conn).await else { return self.kill::<D, C>(conn).await };

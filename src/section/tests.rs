@@ -328,8 +328,8 @@ fn for_any_responses_no_lock_leaks_and_ok_implies_a_confirmed_release() {
     assert!(run_all(Faults::Anything, depth, assert_invariants) > 80_000);
 }
 
-/// The exception is a lock that was granted by a statement which then failed. The session is killed in that case,
-/// because the lock might belong to an outer section.
+/// An interruption does get a healthy session killed if a statement acquires a lock and then fails. In that case, the
+/// section can't tell whether that lock belongs to an outer section.
 #[test]
 fn no_healthy_session_is_killed_because_statements_were_interrupted() {
     let count = run_all(

@@ -38,7 +38,7 @@ const READ_ONLY_IS_SET: &str = "CAST(@@global.read_only AS CHAR) NOT IN ('0', 'O
 /// Pushes an expression that is 1 if the server refuses writes.
 ///
 /// With `assumes_innodb`, the expression reads `@@innodb_read_only` directly, which fails on a MariaDB without InnoDB.
-/// Without `assumes_innodb`, the expression works everywhere but is slower on MariaDB.
+/// Without `assumes_innodb`, the expression also works on such a server, but is slower on MariaDB.
 pub(crate) fn push_is_read_only<DB: NamedLockBackend>(out: &mut AstPass<'_, '_, DB>, assumes_innodb: bool) {
     out.push_sql("CAST(");
     out.push_sql(READ_ONLY_IS_SET);
@@ -269,7 +269,7 @@ impl Statement for ReleaseAllLocks {
 pub(crate) const ROLLBACK: &str = "ROLLBACK";
 
 /// Two statements that store the number of errors and the first error's code in session variables. The count is needed
-/// because the second statement leaves its variable unchanged if there was no error.
+/// because the second statement leaves its variable unchanged if the server recorded no error.
 ///
 /// Send these statements right after the failure. MySQL can't prepare them, so send them as text. Don't combine them in
 /// one batch: if `KILL QUERY` interrupts the batch between the statements, the client waits for a second result that

@@ -26,14 +26,14 @@ pub(crate) fn depth<C: AnyConnection>(conn: &mut C) -> QueryResult<u32> {
 
 /// Returns whether Diesel's `begin_test_transaction` has opened a transaction.
 pub(crate) fn is_in_test_transaction<C: AnyConnection>(conn: &mut C) -> bool {
-    // Diesel reports a connection with an open transaction as broken, unless that transaction is a test transaction.
+    // `is_broken_transaction_manager` returns `true` for any open transaction, except for a test transaction.
     depth_with_test(conn).is_ok_and(|depth| depth > 0) && !C::TransactionManager::is_broken_transaction_manager(conn)
 }
 
 /// Returns whether the future of a `BEGIN`, `COMMIT` or `ROLLBACK` was dropped before its response arrived. In debug
 /// builds, Diesel would then panic on the next such statement.
 fn was_cancelled<C: AnyConnection>(conn: &mut C) -> bool {
-    // Diesel also reports a connection as broken for an open transaction or an error state. Reset the status
+    // `is_broken_transaction_manager` also returns `true` for an open transaction or an error state. Reset the status
     // temporarily, so that a cancelled statement is the only possible cause.
     let status = mem::take(status(conn));
     let was_cancelled = C::TransactionManager::is_broken_transaction_manager(conn);

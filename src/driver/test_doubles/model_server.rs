@@ -110,7 +110,7 @@ scripted! {
             LockOwnership { own_session: OWN, holder, in_transaction: Some(server.in_transaction) }
         },
         ownerships(), [Exchange::WhoHolds(self.name.to_string(), response.copied())];
-    // The remaining statements need few forged responses, because a section mostly depends on whether they succeed.
+    // The remaining statements need few forged responses, because a section mostly checks only that they succeed.
     WhoAmI: (self, _server, response) => Some(OWN), vec![None, Some(OTHER)], [Exchange::WhoAmI(response.copied())];
     ErrorNumber: (self, _server, _response) => Some(1317), vec![None, Some(1213), Some(3024), Some(1045)],
         [Exchange::Other];

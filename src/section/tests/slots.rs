@@ -73,8 +73,8 @@ fn no_healthy_session_is_killed_because_a_later_attempt_to_pass_the_turnstile_wa
     assert!(run_each(&[case], Faults::Interrupts { in_a_row: 12 }, |_| 6, check) > 100);
 }
 
-/// The exception is a slot that was granted by a statement which then failed, if the slot might belong to an outer
-/// section.
+/// An interruption does get a healthy session killed if a statement acquires a slot and then fails, and the section
+/// can't tell whether that slot belongs to an outer section.
 #[test]
 fn no_healthy_session_is_killed_because_statements_for_slots_were_interrupted() {
     let check = |conn: &FakeConnection, case: Case, work: Option<Work>, outcome: &Outcome| {
