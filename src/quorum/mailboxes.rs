@@ -24,8 +24,8 @@ enum Mailbox<R> {
     Delivered(R),
     /// The attempt has stopped waiting, but the worker has not exited yet.
     Detached,
-    /// The worker has exited.
-    Closed,
+    /// The worker has exited. This holds its last reply until the attempt takes it.
+    Closed(Option<R>),
 }
 
 /// The outcome of [`Mailboxes::stop_waiting`].
@@ -53,7 +53,7 @@ impl<R> Mailboxes<R> {
     /// Marks the mailbox as awaiting a reply. Returns `false` if no reply can come, because the worker has exited.
     pub(super) fn expect(&self, mailbox: usize) -> bool {
         let mailbox = &mut self.lock()[mailbox];
-        let is_open = !matches!(mailbox, Mailbox::Closed);
+        let is_open = !matches!(mailbox, Mailbox::Closed(_));
         if is_open {
             *mailbox = Mailbox::Awaited;
         }
@@ -103,7 +103,7 @@ impl<R> Mailboxes<R> {
         let mailbox = &mut self.lock()[mailbox];
         match mailbox.take() {
             Some(reply) => LateReply::Arrived(reply),
-            None if matches!(mailbox, Mailbox::Closed) => LateReply::Closed,
+            None if matches!(mailbox, Mailbox::Closed(_)) => LateReply::Closed,
             None => {
                 *mailbox = Mailbox::Detached;
                 LateReply::Detached
@@ -112,13 +112,13 @@ impl<R> Mailboxes<R> {
     }
 
     /// Records that the worker is exiting, and returns whether it had been detached. A reply that was already delivered
-    /// stays in the mailbox.
-    pub(super) fn close(&self, mailbox: usize) -> bool {
+    /// stays in the mailbox. If the attempt is still waiting for a reply, it receives `final_reply`.
+    pub(super) fn close(&self, mailbox: usize, final_reply: Option<R>) -> bool {
         let mailbox = &mut self.lock()[mailbox];
         let was_detached = matches!(mailbox, Mailbox::Detached);
-        if !matches!(mailbox, Mailbox::Delivered(_)) {
-            *mailbox = Mailbox::Closed;
-        }
+        let reply = if matches!(mailbox, Mailbox::Awaited) { final_reply } else { mailbox.take() };
+        *mailbox = Mailbox::Closed(reply);
+        self.delivered.notify_all();
         was_detached
     }
 
@@ -128,14 +128,58 @@ impl<R> Mailboxes<R> {
 }
 
 impl<R> Mailbox<R> {
-    /// Takes the delivered reply, if there is one. Any other state is left unchanged.
+    /// Takes the delivered reply, if there is one. A closed mailbox stays closed.
     fn take(&mut self) -> Option<R> {
         match mem::replace(self, Self::Idle) {
             Self::Delivered(reply) => Some(reply),
+            Self::Closed(reply) => {
+                *self = Self::Closed(None);
+                reply
+            }
             other => {
                 *self = other;
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the mailbox of a worker that replied, and then exited before the attempt took the reply.
+    fn closed_after_a_reply(mailboxes: &Mailboxes<&str>) -> usize {
+        let mailbox = mailboxes.open();
+        assert!(mailboxes.expect(mailbox));
+        assert_eq!(mailboxes.deliver(mailbox, "connected"), Ok(()));
+        assert!(!mailboxes.close(mailbox, Some("panicked")));
+        mailbox
+    }
+
+    #[test]
+    fn no_reply_is_expected_from_a_worker_that_exited_before_its_last_reply_was_taken() {
+        let mailboxes = Mailboxes::new();
+        let mailbox = closed_after_a_reply(&mailboxes);
+        assert_eq!(mailboxes.next_reply(Some(Instant::now())), Some((mailbox, "connected")));
+        assert!(!mailboxes.expect(mailbox));
+    }
+
+    /// The node's count of detached workers would never go down again, because only the worker decrements it.
+    #[test]
+    fn a_worker_that_exited_after_a_late_reply_is_not_detached() {
+        let mailboxes = Mailboxes::new();
+        let mailbox = closed_after_a_reply(&mailboxes);
+        assert!(matches!(mailboxes.stop_waiting(mailbox), LateReply::Arrived("connected")));
+        assert!(matches!(mailboxes.stop_waiting(mailbox), LateReply::Closed));
+    }
+
+    #[test]
+    fn a_task_that_is_sent_to_an_exiting_worker_gets_its_final_reply() {
+        let mailboxes = Mailboxes::new();
+        let mailbox = mailboxes.open();
+        assert!(mailboxes.expect(mailbox));
+        assert!(!mailboxes.close(mailbox, Some("panicked")));
+        assert_eq!(mailboxes.next_reply(Some(Instant::now())), Some((mailbox, "panicked")));
     }
 }

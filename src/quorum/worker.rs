@@ -448,14 +448,16 @@ where
     /// application's hooks panics on the worker's thread.
     fn drop(&mut self) {
         let (node, shared, mailbox) = (self.node.clone(), self.shared.clone(), self.id.mailbox);
-        // Close the mailbox last, even if a hook panics during the cleanup below.
+        let panicked = || failed::<M>("its thread has panicked");
+        // Close the mailbox last, even if a hook panics during the cleanup below. The attempt may have sent another
+        // task in the meantime, and would otherwise wait for its reply until the lock's timeout.
         let _close_mailbox = scopeguard::guard((), |()| {
-            if shared.mailboxes.close(mailbox) {
+            if shared.mailboxes.close(mailbox, thread::panicking().then(panicked)) {
                 node.decrement_detached();
             }
         });
         if thread::panicking() {
-            let _ = self.shared.mailboxes.deliver(self.id.mailbox, failed("its thread has panicked"));
+            let _ = self.shared.mailboxes.deliver(self.id.mailbox, panicked());
             self.kill_after_panic();
         } else {
             self.release_and_check_in();
