@@ -69,7 +69,7 @@ impl Deadline {
 
     /// Returns whether a non-zero timeout has run out. Unlike [`has_passed`](Self::has_passed), this method returns
     /// `false` for a timeout of zero, because a caller that doesn't wait must still get its one attempt.
-    pub(crate) fn has_expired(self) -> bool {
+    pub(crate) fn has_timed_out_waiting(self) -> bool {
         self.waits() && self.has_passed()
     }
 

@@ -46,7 +46,7 @@ pub(crate) trait Handle {
     ///
     /// The `KILL` is a weaker fallback for when no statement is prepared. It can't be sent while rows are arriving, and
     /// the server does not read it while the session waits for a lock.
-    fn hang_up(&mut self) {
+    fn close_or_kill(&mut self) {
         self.close_socket();
         let _ = poll_once(unconstrained(self.conn().batch_execute(&kill_own())));
     }

@@ -19,9 +19,9 @@ pub(crate) enum Pooling {
     /// The type names no known pool, so the application may keep using the connection.
     Plain,
     /// The pool closes the connection.
-    HeedsMark,
+    ClosesBroken,
     /// The pool may hand the connection out again, as long as its session responds.
-    MayIgnoreMark,
+    MayReuseBroken,
 }
 
 impl Pooling {
@@ -29,9 +29,9 @@ impl Pooling {
         if !crates::<C>().any(|name| POOLS.contains(&name)) {
             Self::Plain
         } else if crates::<C>().all(|name| CRATES_THAT_CLOSE_BROKEN.contains(&name)) {
-            Self::HeedsMark
+            Self::ClosesBroken
         } else {
-            Self::MayIgnoreMark
+            Self::MayReuseBroken
         }
     }
 }
@@ -66,10 +66,10 @@ mod tests {
     #[test]
     fn the_pools_and_drivers_of_diesel_are_recognised() {
         assert_eq!([Pooling::of::<MysqlConnection>(), Pooling::of::<Wrapper>()], [Pooling::Plain; 2]);
-        assert_eq!(Pooling::of::<Pooled>(), Pooling::HeedsMark);
-        assert_eq!(Pooling::of::<bb8::PooledConnection<'_, AsyncMysqlConnection>>(), Pooling::HeedsMark);
-        assert_eq!(Pooling::of::<&mut deadpool::Object<AsyncMysqlConnection>>(), Pooling::HeedsMark);
-        assert_eq!(Pooling::of::<mobc::PooledConnection<AsyncMysqlConnection>>(), Pooling::MayIgnoreMark);
+        assert_eq!(Pooling::of::<Pooled>(), Pooling::ClosesBroken);
+        assert_eq!(Pooling::of::<bb8::PooledConnection<'_, AsyncMysqlConnection>>(), Pooling::ClosesBroken);
+        assert_eq!(Pooling::of::<&mut deadpool::Object<AsyncMysqlConnection>>(), Pooling::ClosesBroken);
+        assert_eq!(Pooling::of::<mobc::PooledConnection<AsyncMysqlConnection>>(), Pooling::MayReuseBroken);
         assert!(wraps_async::<Wrapper>() && !wraps_async::<Pooled>());
     }
 }

@@ -105,7 +105,7 @@ impl<C: AnyConnection, H: Handle<Conn = C>> Driver<H> for Nonblocking {
         match timeout(KILL_LIMIT, handle.conn().batch_execute(&kill_own())).await {
             Err(_) => {
                 // The `KILL` may never have been sent, because mysql_async first reads any outstanding rows.
-                handle.hang_up();
+                handle.close_or_kill();
                 return false;
             }
             Ok(Err(_)) => drop(Self::execute(handle, KillOwn).await),

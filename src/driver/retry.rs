@@ -96,8 +96,8 @@ impl RetryOn {
 async fn leave_read_only_server<D: Driver<C>, C>(conn: &mut C) {
     match Pooling::of::<C>() {
         Pooling::Plain => {}
-        Pooling::HeedsMark => D::mark_broken(conn),
-        Pooling::MayIgnoreMark => {
+        Pooling::ClosesBroken => D::mark_broken(conn),
+        Pooling::MayReuseBroken => {
             D::mark_broken(conn);
             D::kill_own(conn).await;
         }
@@ -195,7 +195,7 @@ impl Failed {
 
     /// Returns whether the statement failed because its table is missing. "Access denied" also counts, because the
     /// server does not reveal whether a table exists to an account that has no privilege on it.
-    pub(crate) fn is_no_table(&self) -> bool {
+    pub(crate) fn is_missing_table(&self) -> bool {
         matches!(self.number, Some(NO_DATABASE | TABLE_ACCESS_DENIED | NO_SUCH_TABLE))
     }
 }

@@ -49,6 +49,6 @@ pub(crate) fn mark_broken<C: AnyConnection>(conn: &mut C) {
 }
 
 /// Removes the application's instrumentation hook from the connection. Call this after the hook has panicked.
-pub(crate) fn silence<C: AnyConnection>(conn: &mut C) {
+pub(crate) fn remove_hooks<C: AnyConnection>(conn: &mut C) {
     conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
 }

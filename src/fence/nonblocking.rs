@@ -4,7 +4,7 @@ use super::{FenceError, FencingToken, protocol};
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     error::NamedLockError,
-    lock::nonblocking::cancel::{finished, poison_on_drop},
+    lock::nonblocking::cancel::{disarm_poison, poison_on_drop},
     name::LockName,
 };
 
@@ -54,7 +54,7 @@ pub fn next_token<C: AnyConnection>(
     async move {
         let (name, mut conn) = (name?, poison_on_drop(conn));
         let token = protocol::next_token::<Nonblocking, C>(&mut conn, name).await;
-        finished(conn, token)
+        disarm_poison(conn, token)
     }
 }
 
@@ -98,6 +98,6 @@ pub fn check<C: AnyConnection>(
     async move {
         let (name, mut conn) = (name?, poison_on_drop(conn));
         let checked = protocol::check::<Nonblocking, C>(&mut conn, name, token).await;
-        finished(conn, checked)
+        disarm_poison(conn, checked)
     }
 }

@@ -51,7 +51,7 @@ fn to_fence_error(failed: Failed, name: &LockName, other: impl FnOnce(LockName, 
     let name = name.clone();
     match failed.number {
         Some(UNKNOWN_COLUMN) => FenceError::OutdatedTable { name, source: failed.error },
-        _ if failed.is_no_table() => FenceError::NoTable { name, source: failed.error },
+        _ if failed.is_missing_table() => FenceError::NoTable { name, source: failed.error },
         _ => other(name, failed.error),
     }
 }

@@ -15,7 +15,8 @@ use crate::{
     },
     name::LockName,
     statement::{
-        Statement, backend::NamedLockBackend, cached, not_cached, push_bytes, push_name, push_table, session::Ping,
+        Statement, backend::NamedLockBackend, cached, no_static_query_id, push_bytes, push_name, push_table,
+        session::Ping,
     },
 };
 
@@ -94,7 +95,7 @@ impl Query for NewestToken<'_> {
 }
 
 cached!(ReadToken<'_, true> => ReadToken<'static, true>, ReadToken<'_, false> => ReadToken<'static, false>);
-not_cached!(IssueToken<'_>, CountCheck<'_>, NewestToken<'_>);
+no_static_query_id!(IssueToken<'_>, CountCheck<'_>, NewestToken<'_>);
 
 impl<const RESET: bool> Statement for ReadToken<'_, RESET>
 where

@@ -292,9 +292,9 @@ impl SingletonJob {
         };
         // Have the release roll back any transaction that Diesel doesn't know about. Such a transaction can be left
         // open if recording the outcome fails.
-        active.tracker().roll_back_raw(job.has_ledger());
+        active.tracker().set_rolls_back_raw(job.has_ledger());
         let ran = job.run_locked(&mut active, autocommits, work);
-        active.tracker().roll_back_raw(job.has_ledger() && ran.is_err());
+        active.tracker().set_rolls_back_raw(job.has_ledger() && ran.is_err());
         active.note_result(&ran);
         job.final_outcome(active.finish(ran).1)
     }

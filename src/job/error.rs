@@ -294,7 +294,7 @@ pub enum LedgerError {
 
 impl From<Failed> for LedgerError {
     fn from(failed: Failed) -> Self {
-        match failed.is_no_table() {
+        match failed.is_missing_table() {
             true => Self::NoTable { source: failed.error },
             false => Self::Database(failed.error),
         }

@@ -27,7 +27,7 @@ impl SingletonJob {
         let Err(failed) = ledger::update::<D, C>(conn, &sql::make_due(rows)).await else { return Ok(()) };
         // The error may mean a missing table or a missing privilege, so try to read the table. If that works, only a
         // privilege is missing, and we return the server's error, which names the privilege.
-        if failed.is_no_table() {
+        if failed.is_missing_table() {
             let autocommits = self.snapshot::<D, C>(conn).await?.autocommits();
             ledger::end_read::<D, C>(conn, autocommits).await.map_err(|failed| self.ledger_error(failed))?;
         }

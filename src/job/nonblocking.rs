@@ -21,10 +21,10 @@ use crate::{
     job,
     lock::{
         nonblocking::{
-            cancel::{AsyncAccess, finished, kill_on_drop, poison_on_drop},
+            cancel::{AsyncAccess, disarm_poison, kill_on_drop, poison_on_drop},
             keep_alive::keep_alive_while,
             section::{self, ActiveSection},
-            work::{AsyncWork, caught},
+            work::{AsyncWork, catch_panic},
         },
         watch::Watch,
     },
@@ -311,7 +311,7 @@ impl SingletonJob {
         async move {
             let mut conn = poison_on_drop(conn);
             let result = self.0.find_given_up_keys::<Nonblocking, C>(&mut conn).await;
-            finished(conn, result)
+            disarm_poison(conn, result)
         }
     }
 
@@ -331,7 +331,7 @@ impl SingletonJob {
         async move {
             let mut conn = poison_on_drop(conn);
             let result = self.0.resolve_database::<Nonblocking, C>(&mut conn).await.map(|job| job.lock_name());
-            finished(conn, result)
+            disarm_poison(conn, result)
         }
     }
 
@@ -347,7 +347,7 @@ impl SingletonJob {
         async move {
             let mut conn = poison_on_drop(conn);
             let result = self.0.waive_last_run::<Nonblocking, C>(&mut conn).await;
-            finished(conn, result)
+            disarm_poison(conn, result)
         }
     }
 
@@ -368,7 +368,7 @@ impl SingletonJob {
         async move {
             let mut conn = poison_on_drop(conn);
             let result = self.0.remove_keys::<Nonblocking, C>(&mut conn, age).await;
-            finished(conn, result)
+            disarm_poison(conn, result)
         }
     }
 
@@ -388,7 +388,7 @@ impl SingletonJob {
         async move {
             let mut conn = poison_on_drop(conn);
             let last_run = self.0.last_run::<Nonblocking, C>(&mut conn).await;
-            finished(conn, last_run)
+            disarm_poison(conn, last_run)
         }
     }
 }
@@ -408,7 +408,7 @@ pub fn read_ledger<C: AnyConnection>(
     async move {
         let mut conn = poison_on_drop(conn);
         let entries = status::read_all::<Nonblocking, C>(&mut conn).await;
-        finished(conn, entries)
+        disarm_poison(conn, entries)
     }
 }
 
@@ -424,7 +424,7 @@ pub fn server_time<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Query
     async move {
         let mut conn = poison_on_drop(conn);
         let result = ledger::server_time::<Nonblocking, C>(&mut conn).await;
-        finished(conn, result)
+        disarm_poison(conn, result)
     }
 }
 
@@ -466,7 +466,7 @@ where
 {
     let mut preparing = kill_on_drop(conn.connection());
     let prepared = job.prepare::<Nonblocking, P::Target>(&mut preparing).await;
-    let (job, autocommits) = match finished(preparing, prepared) {
+    let (job, autocommits) = match disarm_poison(preparing, prepared) {
         Ok(prepared) => prepared,
         Err(skip) => return skip.outcome(),
     };
@@ -480,7 +480,7 @@ where
         Err(error) => return Err(JobError::from(active.finish(error).await.section.value).into()),
     };
     let scope = active.idle_scope();
-    let ran = scope.run(pin!(caught(run_locked(&job, &mut active, autocommits, work)))).await;
+    let ran = scope.run(pin!(catch_panic(run_locked(&job, &mut active, autocommits, work)))).await;
     #[cfg(feature = "cli")]
     if let Some(mut tracker) = second_tracker {
         // Ignore a failed release. The second lock can only have been lost together with the session, and the release
@@ -489,7 +489,7 @@ where
     }
     // Have the release roll back any transaction that Diesel doesn't know about. Such a transaction can be left open if
     // recording the outcome has failed.
-    active.tracker().roll_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
+    active.tracker().set_rolls_back_raw(job.has_ledger() && !matches!(ran, Ok(Ok(_))));
     let Section { value, waited, held, error } = active.finish(ran).await.section;
     job.final_outcome(Section { value: value.unwrap_or_else(|panic| resume_unwind(panic)), waited, held, error })
 }
@@ -529,7 +529,7 @@ where
         Err(skip) => return skip.outcome(),
     };
     let mut inner = active.inside();
-    let worked = caught(async { work(inner.outer(), started.run.clone()).await }).await;
+    let worked = catch_panic(async { work(inner.outer(), started.run.clone()).await }).await;
     let Section { value, waited, held, error } = inner.finish(worked).await.section;
     match value {
         Ok(value) => {
@@ -554,7 +554,7 @@ async fn acquire<P: AsyncAccess>(
     };
     let mut conn = kill_on_drop(conn.connection());
     let skip = job.not_acquired::<Nonblocking, P::Target>(&mut conn, error).await;
-    Err(finished(conn, skip))
+    Err(disarm_poison(conn, skip))
 }
 
 /// Records the start of a run. With `lock_per_key`, the caller holds only the key lock, so this function also holds the

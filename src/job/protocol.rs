@@ -367,7 +367,7 @@ impl SingletonJob {
     }
 
     pub(super) fn read_error(&self, failed: Failed) -> JobError {
-        match failed.is_no_table() {
+        match failed.is_missing_table() {
             true => JobError::NoLedger { job: self.name().clone(), source: failed.error },
             false => self.ledger_error(failed),
         }

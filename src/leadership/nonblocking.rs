@@ -25,7 +25,7 @@ use crate::{
     },
     lock::nonblocking::{
         NamedLock,
-        cancel::{AnyOwnedConnection, finished, kill_on_drop},
+        cancel::{AnyOwnedConnection, disarm_poison, kill_on_drop},
         guard::NamedLockGuard,
         keep_alive::WatchedGuard,
         work::AsyncWork,
@@ -159,7 +159,7 @@ impl<C: AnyOwnedConnection> LeaderElection<C> {
         let mut conn = self.connect().await?;
         let mut conn = kill_on_drop(&mut conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, self.name()).await;
-        Ok(finished(conn, holder).map_err(NamedLockError::from)?)
+        Ok(disarm_poison(conn, holder).map_err(NamedLockError::from)?)
     }
 }
 
@@ -182,7 +182,7 @@ impl<C: AnyOwnedConnection> Candidate<C> for LeaderElection<C> {
     ) -> Result<Result<Self::Guard, GuardError<C>>, CampaignError> {
         let mut checking = kill_on_drop(&mut conn);
         let checked = self.election.check_primary::<Nonblocking, C>(&mut checking, was_checked).await;
-        finished(checking, checked)?;
+        disarm_poison(checking, checked)?;
         Ok(NamedLock::from(self.election.lock(wait)).acquire(conn).await)
     }
 

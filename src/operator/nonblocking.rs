@@ -8,7 +8,7 @@ use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking},
     lock::nonblocking::{
         NamedLock,
-        cancel::{finished, poison_on_drop},
+        cancel::{disarm_poison, poison_on_drop},
     },
     name::LockName,
     section::queries::{describe_holder, who_holds},
@@ -24,7 +24,7 @@ pub fn is_free<C: AnyConnection>(conn: &mut C, name: &LockName) -> impl Future<O
     async move {
         let mut conn = poison_on_drop(conn);
         let found = who_holds::<Nonblocking, C>(&mut conn, name).await;
-        finished(conn, found.map(|found| found.is_free()))
+        disarm_poison(conn, found.map(|found| found.is_free()))
     }
 }
 
@@ -53,7 +53,7 @@ pub fn holder<C: AnyConnection>(
     async move {
         let mut conn = poison_on_drop(conn);
         let holder = describe_holder::<Nonblocking, C>(&mut conn, name).await;
-        finished(conn, holder)
+        disarm_poison(conn, holder)
     }
 }
 
@@ -81,7 +81,7 @@ pub fn holders<C: AnyConnection>(
     async move {
         let mut conn = poison_on_drop(conn);
         let holders = protocol::holders::<Nonblocking, C>(&mut conn, &lock.clone().into()).await;
-        finished(conn, holders)
+        disarm_poison(conn, holders)
     }
 }
 
@@ -113,7 +113,7 @@ pub fn named_locks<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Resul
     async move {
         let mut conn = poison_on_drop(conn);
         let locks = protocol::named_locks::<Nonblocking, C>(&mut conn).await;
-        finished(conn, locks)
+        disarm_poison(conn, locks)
     }
 }
 
@@ -150,7 +150,7 @@ pub fn break_lock<C: AnyConnection>(
     async move {
         let mut conn = poison_on_drop(conn);
         let broken = protocol::break_lock::<Nonblocking, C>(&mut conn, name).await;
-        finished(conn, broken)
+        disarm_poison(conn, broken)
     }
 }
 
@@ -170,7 +170,7 @@ pub fn kill_holder<C: AnyConnection>(
     async move {
         let mut conn = poison_on_drop(conn);
         let killed = protocol::kill_holder::<Nonblocking, C>(&mut conn, name, connection_id).await;
-        finished(conn, killed)
+        disarm_poison(conn, killed)
     }
 }
 
@@ -200,6 +200,6 @@ pub fn server_report<C: AnyConnection>(conn: &mut C) -> impl Future<Output = Que
     async move {
         let mut conn = poison_on_drop(conn);
         let report = protocol::server_report::<Nonblocking, C>(&mut conn).await;
-        finished(conn, report)
+        disarm_poison(conn, report)
     }
 }

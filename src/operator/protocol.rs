@@ -30,7 +30,7 @@ pub(crate) async fn named_locks<D: Driver<C>, C>(conn: &mut C) -> Result<NamedLo
     let mut unassigned_waiters = Vec::new();
     let mut locks = BTreeMap::new();
     for LockRow { name, holds, held_ms, connection_id, process } in lock_rows::<D, C>(conn).await? {
-        let session = process.into_holder(connection_id.into());
+        let session = process.into_session_info(connection_id.into());
         let Some(name) = name else {
             unassigned_waiters.push(session);
             continue;

@@ -30,7 +30,7 @@ where
     let mut alike = pairs.filter(|[first, second]| {
         incarnations[*first]
             .zip(incarnations[*second])
-            .is_some_and(|(one, other)| one.is_still(other) && other.is_still(one))
+            .is_some_and(|(one, other)| one.is_same_as(other) && other.is_same_as(one))
     });
     let same = alike.find(|[first, second]| is_same_server(&nodes[*first], &nodes[*second]))?;
     Some(same.map(|node| nodes[node].name.clone()))

@@ -241,7 +241,7 @@ where
                 let (session, incarnation, shared) = (*session, self.incarnation.clone()?, self.shared.clone());
                 let query = move |conn: &mut _| {
                     let (lock_status, server) = ready(held_on::<Blocking, _>(conn, shared.name())).ok()?;
-                    Some(server.is_still(&incarnation) && lock_status.holder == Some(session))
+                    Some(server.is_same_as(&incarnation) && lock_status.holder == Some(session))
                 };
                 let mut response = self.node.query_with_timeout(query.clone());
                 if response == Err(RecvTimeoutError::Timeout) {
@@ -318,7 +318,7 @@ where
         };
         let mut lock = self.shared.lock.clone();
         lock.timeout = timeout;
-        let acquired = lock.acquire_unexplained(conn);
+        let acquired = lock.acquire_without_holder_query(conn);
         // The wait for the lock may have been long, but the session was not idle during it. Schedule the next check
         // from now.
         self.last_activity = Instant::now();
@@ -366,7 +366,7 @@ where
                 // Make the guard responsible for restoring the timeouts. Then, even if the guard never comes back to
                 // this worker, the pool's next user does not get a connection with short timeouts.
                 if let Some(before) = self.original_timeouts.take() {
-                    guard.active_mut().tracker().restore_later(before);
+                    guard.active_mut().tracker().set_timeouts_to_restore(before);
                 }
                 self.state = ConnectionState::Lent(guard.connection_id(), self.last_activity);
                 self.last_reachable = Instant::now();

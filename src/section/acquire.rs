@@ -51,7 +51,7 @@ impl Request {
     ///
     /// A request skips the queue if it is for a permit and does not wait, because a permit may be free even while
     /// another caller is acquiring one.
-    pub(crate) fn is_in_line(&self) -> bool {
+    pub(crate) fn needs_queue(&self) -> bool {
         self.deadline.waits() || self.is_exclusive()
     }
 
@@ -135,7 +135,7 @@ impl LockTracker {
         // Whether the last batch stopped at a lock that was not free. That lock is then requested on its own.
         let mut next_is_busy = false;
         while self.held < count {
-            if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_expired() {
+            if self.held >= MAX_NAMES_AFTER_DEADLINE && request.deadline.has_timed_out_waiting() {
                 return Err(timed_out(self.name(self.held).clone(), request.deadline));
             }
             let batch_size = (count - self.held).min(MAX_BATCH);

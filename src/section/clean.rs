@@ -2,7 +2,7 @@
 
 use diesel::result::QueryResult;
 
-use super::queries::{is_in_transaction, roll_back_plainly};
+use super::queries::{is_in_transaction, roll_back_raw_sql};
 use crate::{
     driver::{Driver, retry::query_with_retry},
     session::ConnectionId,
@@ -30,7 +30,7 @@ pub(crate) async fn clean_session<D: Driver<C>, C>(conn: &mut C, keeps_open: boo
     let Leftovers { session, locks, in_transaction } = query_with_retry::<D, C, _>(conn, &ReleaseAllLocks).await?;
     let transaction = !keeps_open && is_in_transaction::<D, C>(conn, in_transaction).await?;
     if transaction {
-        roll_back_plainly::<D, C>(conn).await?;
+        roll_back_raw_sql::<D, C>(conn).await?;
     }
     Ok(Cleaned { session, locks, transaction })
 }

@@ -29,7 +29,7 @@ use crate::{
 /// # Errors
 ///
 /// Returns the first error if all attempts fail. If the connection is out of sync, returns that error at once.
-pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
+pub(crate) async fn roll_back_raw_sql<D: Driver<C>, C>(conn: &mut C) -> QueryResult<()> {
     batch_with_retry::<D, C>(conn, ROLLBACK).await
 }
 
@@ -38,9 +38,9 @@ pub(crate) async fn roll_back_plainly<D: Driver<C>, C>(conn: &mut C) -> QueryRes
 /// diesel-async considers the transaction ended after such a failure, but it is still open if the server refused the
 /// `COMMIT`. If the rollback fails as well, the session is killed, and the section reports that when it releases its
 /// lock.
-pub(crate) async fn roll_back_refused<D: Driver<C>, C>(conn: &mut C) {
+pub(crate) async fn roll_back_after_failed_commit<D: Driver<C>, C>(conn: &mut C) {
     let seems_ended = matches!(D::depth(conn), Ok(0)) && !D::is_in_test_transaction(conn);
-    if seems_ended && roll_back_plainly::<D, C>(conn).await.is_err() {
+    if seems_ended && roll_back_raw_sql::<D, C>(conn).await.is_err() {
         kill_own::<D, C>(conn).await;
     }
 }
@@ -99,7 +99,7 @@ pub(crate) async fn describe_session<D: Driver<C>, C>(conn: &mut C, session: Con
             Err(_) => {}
         }
     }
-    Process::default().into_holder(session)
+    Process::default().into_session_info(session)
 }
 
 /// Checks, in one round trip, that the session still responds.

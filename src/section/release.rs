@@ -11,7 +11,7 @@ use super::{
     idle_limit::restore_timeouts,
     kill::{kill_holder, kill_own},
     log_line::TARGET,
-    queries::{is_in_transaction, roll_back_plainly, who_am_i, who_holds},
+    queries::{is_in_transaction, roll_back_raw_sql, who_am_i, who_holds},
     tracker::LockTracker,
 };
 use crate::{
@@ -118,7 +118,7 @@ impl LockTracker {
                 }
             } else if !depth_has_fallen {
                 // Diesel does not retry a failed `ROLLBACK`, so send the statement directly.
-                roll_back_plainly::<D, C>(conn).await.map_err(|_| error)?;
+                roll_back_raw_sql::<D, C>(conn).await.map_err(|_| error)?;
                 D::set_no_transaction(conn);
             }
         }
@@ -132,7 +132,7 @@ impl LockTracker {
     async fn roll_back_unknown<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<bool> {
         let is_open = self.is_in_transaction::<D, C>(conn).await?;
         if is_open {
-            roll_back_plainly::<D, C>(conn).await?;
+            roll_back_raw_sql::<D, C>(conn).await?;
         }
         Ok(is_open)
     }

@@ -117,13 +117,13 @@ impl LockTracker {
 
     /// Sets whether the release also rolls back a transaction that raw SQL has begun.
     #[cfg(feature = "job")]
-    pub(crate) fn roll_back_raw(&mut self, rolls_back: bool) {
+    pub(crate) fn set_rolls_back_raw(&mut self, rolls_back: bool) {
         self.rolls_back_raw = rolls_back;
     }
 
     /// Records the session's original timeouts, so that they are restored after the release.
     #[cfg(feature = "quorum")]
-    pub(crate) fn restore_later(&mut self, before: Timeouts) {
+    pub(crate) fn set_timeouts_to_restore(&mut self, before: Timeouts) {
         self.timeouts = Some(before);
     }
 

@@ -11,7 +11,7 @@ use diesel::{
     sql_types::{BigInt, Double, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id, push_name};
 use crate::{name::LockName, session::ConnectionId, time::Timeout};
 
 /// The server's response to a request for a lock.
@@ -133,7 +133,7 @@ impl Query for GetLockOnMysql<'_> {
 }
 
 cached!(GetLock<'_> => GetLock<'static>, GetLockOrTryOnce<'_> => GetLockOrTryOnce<'static>);
-not_cached!(GetLockOnMysql<'_>);
+no_static_query_id!(GetLockOnMysql<'_>);
 
 impl Statement for GetLock<'_> {
     type Row = (Option<i32>, Option<u64>);

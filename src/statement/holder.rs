@@ -9,7 +9,7 @@ use diesel::{
     sql_types::{BigInt, Binary, Integer, Nullable, Text, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, cached, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id, push_name};
 use crate::{
     name::LockName,
     session::{ConnectionId, SessionInfo},
@@ -98,7 +98,7 @@ impl ServerIncarnation {
     /// its start time is later than `before.seen`.
     ///
     /// Equal start times are accepted in any case, because the server's clock may have been set back since the start.
-    pub(crate) fn is_still(&self, before: &Self) -> bool {
+    pub(crate) fn is_same_as(&self, before: &Self) -> bool {
         self.port_and_host == before.port_and_host && (self.started == before.started || self.started <= before.seen)
     }
 }
@@ -192,7 +192,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn into_holder(self, connection_id: ConnectionId) -> SessionInfo {
+    pub(crate) fn into_session_info(self, connection_id: ConnectionId) -> SessionInfo {
         let state_for = self.time.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         SessionInfo {
             connection_id,
@@ -246,14 +246,14 @@ impl Query for DescribeSession {
 }
 
 // The SQL depends on which list is queried, so Diesel caches this statement by its text instead of by its type.
-not_cached!(DescribeSession);
+no_static_query_id!(DescribeSession);
 
 impl Statement for DescribeSession {
     type Row = (Option<String>, Option<String>, Option<String>, Option<String>, Option<i64>);
     type Response = SessionInfo;
 
     fn read(&self, (user, host, db, info, time): Self::Row) -> SessionInfo {
-        Process { user, host, db, info, time }.into_holder(self.id.into())
+        Process { user, host, db, info, time }.into_session_info(self.id.into())
     }
 }
 
@@ -268,10 +268,10 @@ mod tests {
     #[test]
     fn an_overflow_of_the_uuid_counter_is_not_taken_for_a_restart() {
         let before = seen(1000, 5000);
-        assert!(seen(1000, 5001).is_still(&before));
-        assert!(seen(1003, 6000).is_still(&before));
-        assert!(!seen(5002, 6000).is_still(&before));
-        assert!(seen(9000, 5001).is_still(&seen(9000, 5000)));
-        assert!(!ServerIncarnation::read((Some(b"3307 db".to_vec()), 1000, Some(5001))).is_still(&before));
+        assert!(seen(1000, 5001).is_same_as(&before));
+        assert!(seen(1003, 6000).is_same_as(&before));
+        assert!(!seen(5002, 6000).is_same_as(&before));
+        assert!(seen(9000, 5001).is_same_as(&seen(9000, 5000)));
+        assert!(!ServerIncarnation::read((Some(b"3307 db".to_vec()), 1000, Some(5001))).is_same_as(&before));
     }
 }

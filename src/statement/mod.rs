@@ -97,7 +97,7 @@ pub(crate) use cached;
 
 /// Implements `QueryId` without a static id. Diesel then caches the statement by its SQL text, unless the statement
 /// calls `unsafe_to_cache_prepared` or its `is_cached` returns `false`.
-macro_rules! not_cached {
+macro_rules! no_static_query_id {
     ($($statement:ty),* $(,)?) => {$(
         impl diesel::query_builder::QueryId for $statement {
             type QueryId = ();
@@ -105,7 +105,7 @@ macro_rules! not_cached {
         }
     )*};
 }
-pub(crate) use not_cached;
+pub(crate) use no_static_query_id;
 
 /// Wraps a [`Statement`] in `SELECT … LIMIT 1`.
 ///

@@ -6,7 +6,7 @@ use diesel::{
     sql_types::{BigInt, Integer, Nullable, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, cached, not_cached};
+use super::{Statement, backend::NamedLockBackend, cached, no_static_query_id};
 use crate::{name::LockName, session::ConnectionId};
 
 pub(crate) struct Ping;
@@ -133,7 +133,7 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for Kill {
     }
 }
 
-not_cached!(KillOwn, ExpireOwn, Kill);
+no_static_query_id!(KillOwn, ExpireOwn, Kill);
 
 /// The statements to send as text before and after the `KILL` of another session, so that a Galera node without a
 /// majority accepts the `KILL`. Servers without Galera don't know this variable.

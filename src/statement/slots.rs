@@ -11,7 +11,7 @@ use diesel::{
     sql_types::{BigInt, Double, Nullable, Unsigned},
 };
 
-use super::{Statement, backend::NamedLockBackend, not_cached, push_name};
+use super::{Statement, backend::NamedLockBackend, no_static_query_id, push_name};
 use crate::{
     name::{LockName, family::FamilyKind, slots::Slots},
     session::ConnectionId,
@@ -327,4 +327,4 @@ impl Statement for CountHeld<'_> {
 
 // The SQL of these statements depends on the number of names, and for `TakeSlot` on `is_last`, so Diesel caches them by
 // their text. `FirstHeld` is not cached at all, because it is rarely used.
-not_cached!(TakeSlot<'_>, FirstHeld<'_>, IsAnyFree<'_>, CountHeld<'_>);
+no_static_query_id!(TakeSlot<'_>, FirstHeld<'_>, IsAnyFree<'_>, CountHeld<'_>);

@@ -117,7 +117,7 @@ scripted! {
     ReadTimeouts: (self, _server, _response) => Timeouts { session: OWN.get(), wait: WAIT_TIMEOUT, read: 30, write: 60 }, vec![],
         [Exchange::Other];
     Ping: (self, _server, _response) => (), vec![], [Exchange::Other];
-    DescribeSession: (self, _server, _response) => Process::default().into_holder(OTHER), vec![],
+    DescribeSession: (self, _server, _response) => Process::default().into_session_info(OTHER), vec![],
         [Exchange::Other];
     ReleaseAllLocks: (self, server, _response) => release_all(server), vec![], [Exchange::Other];
 }

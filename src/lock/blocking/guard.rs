@@ -90,7 +90,7 @@ impl NamedLock {
     /// which can be any variant for which [`work_ran`](NamedLockError::work_ran) returns `false`. A failed call leaves
     /// no newly acquired lock held.
     pub fn acquire<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
-        self.acquire_unexplained(conn).map_err(|GuardError { mut conn, error }| {
+        self.acquire_without_holder_query(conn).map_err(|GuardError { mut conn, error }| {
             let error = section::with_holder(error, &mut conn);
             GuardError { conn, error }
         })
@@ -98,7 +98,10 @@ impl NamedLock {
 
     /// Acquires the lock like [`acquire`](Self::acquire), but does not query which session holds the lock after a
     /// timeout.
-    pub(crate) fn acquire_unexplained<C: AnyConnection>(&self, conn: C) -> Result<NamedLockGuard<C>, GuardError<C>> {
+    pub(crate) fn acquire_without_holder_query<C: AnyConnection>(
+        &self,
+        conn: C,
+    ) -> Result<NamedLockGuard<C>, GuardError<C>> {
         let request = match self.request() {
             Ok(request) => request,
             Err(error) => return Err(GuardError { conn, error }),

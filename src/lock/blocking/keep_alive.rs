@@ -70,7 +70,7 @@ pub struct WatchedGuard<G> {
     thread: Option<JoinHandle<()>>,
     /// A callback that runs at the end of `drop`. At that point, the ping thread may still own the guard and be
     /// blocked on the network. `NamedLockPool` uses the callback to let its other waiters proceed anyway.
-    pub(crate) abandon: Box<dyn Fn() + Send + Sync>,
+    pub(crate) after_drop: Box<dyn Fn() + Send + Sync>,
 }
 
 /// The action that the ping thread performs on the guard after the last ping.
@@ -106,8 +106,8 @@ where
         }
     };
     let thread = thread::Builder::new().name("named-lock-pings".into()).spawn(pings).expect("a thread for the pings");
-    let (stop_sender, thread, abandon) = (Some(stop_sender), Some(thread), Box::new(|| ()));
-    Ok(WatchedGuard { watch, names, connection_id, stop_sender, thread, abandon })
+    let (stop_sender, thread, after_drop) = (Some(stop_sender), Some(thread), Box::new(|| ()));
+    Ok(WatchedGuard { watch, names, connection_id, stop_sender, thread, after_drop })
 }
 
 impl<G> WatchedGuard<G> {
@@ -233,7 +233,7 @@ impl<G> Drop for WatchedGuard<G> {
                 panic::resume_unwind(Box::new(()));
             }
         });
-        (self.abandon)();
+        (self.after_drop)();
     }
 }
 

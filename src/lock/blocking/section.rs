@@ -315,7 +315,7 @@ fn clean_up<C: AnyConnection>(conn: &mut C, step: impl FnOnce(&mut C)) {
 /// Removes the application's `Instrumentation` hook, so that it can't panic again, and then kills the session.
 pub(crate) fn kill_silently<C: AnyConnection>(conn: &mut C) {
     let kill = || {
-        status::silence(conn);
+        status::remove_hooks(conn);
         ready(kill_own::<Blocking, C>(conn));
     };
     let _ = catch_unwind(AssertUnwindSafe(kill));
@@ -330,7 +330,7 @@ pub(crate) fn is_held_by<C: AnyConnection>(
     server: &ServerIncarnation,
 ) -> Option<bool> {
     let (found, found_on) = ready(held_on::<Blocking, C>(conn, name)).ok()?;
-    found_on.is_still(server).then_some(found.holder == Some(session))
+    found_on.is_same_as(server).then_some(found.holder == Some(session))
 }
 
 /// If the error is a `Timeout`, queries the server for the session that holds the lock and adds that session to the

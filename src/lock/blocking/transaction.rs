@@ -8,7 +8,7 @@ use crate::{
         connection::AnyConnection,
         prepared_transaction, status,
     },
-    section::queries::{roll_back_plainly, roll_back_refused},
+    section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
@@ -51,14 +51,14 @@ where
     }
     // If the connection was healthy when the closure returned and is broken now, a `ROLLBACK` must have failed.
     let failed_to_roll_back = was_healthy && !is_test && status::depth(conn).is_err();
-    if failed_to_roll_back && ready(roll_back_plainly::<Blocking, C>(conn)).is_ok() {
+    if failed_to_roll_back && ready(roll_back_raw_sql::<Blocking, C>(conn)).is_ok() {
         status::set_no_transaction(conn);
     }
     let failed_to_commit = was_healthy && outcome.is_err() && error.is_none();
     if failed_to_commit {
         // The connection may be an `AsyncConnectionWrapper`. After a refused `COMMIT`, diesel-async considers the
         // transaction ended although it is still open on the server, so roll it back explicitly.
-        ready(roll_back_refused::<Blocking, C>(conn));
+        ready(roll_back_after_failed_commit::<Blocking, C>(conn));
     }
     match (outcome, error) {
         (Ok(value), _) => Ok(value),

@@ -122,7 +122,7 @@ fn mark_and_close<H: Handle>(conn: &mut H, disconnect: fn(&mut H)) {
         // Either the application's `Instrumentation` hook or the `to_connection` function of `run_within` has panicked.
         // Remove the hook and try again.
         let close_without_hooks = || {
-            status::silence(conn.conn());
+            status::remove_hooks(conn.conn());
             close(conn);
         };
         let _ = catch_unwind(AssertUnwindSafe(close_without_hooks));
@@ -185,16 +185,16 @@ impl<P: AsyncAccess> Drop for CloseOnDrop<P> {
             // If the session may be waiting and its pool closes broken connections, don't send a `KILL`. When Diesel's
             // statement cache is disabled, `close_socket` has no effect, and the socket stays open until the pool
             // closes it. A waiting session would not notice that close if an unread `KILL` came before it.
-            let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::HeedsMark;
-            mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::hang_up });
+            let pool_closes = closing.is_some() && Pooling::of::<P::Target>() == Pooling::ClosesBroken;
+            mark_and_close(&mut conn, if pool_closes { Handle::close_socket } else { Handle::close_or_kill });
             conn.conn.discard(closing.is_some_and(|closing| !closing.try_add()));
             log_line::dropped(&self.tracker);
         }
     }
 }
 
-/// A drop guard that marks the connection as broken if the enclosing future is dropped before it calls [`finished`].
-/// Otherwise, the next statement would mistake an outstanding response for its own.
+/// A drop guard that marks the connection as broken if the enclosing future is dropped before it calls
+/// [`disarm_poison`]. Otherwise, the next statement would mistake an outstanding response for its own.
 pub(crate) type PoisonOnDrop<'c, C> = ScopeGuard<&'c mut C, fn(&'c mut C)>;
 
 pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
@@ -205,11 +205,11 @@ pub(crate) fn poison_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_,
 /// connection that is marked as broken. An enclosing section on the same connection then loses its lock, as it does
 /// whenever an inner section is dropped.
 pub(crate) fn kill_on_drop<C: AnyConnection>(conn: &mut C) -> PoisonOnDrop<'_, C> {
-    scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::hang_up))
+    scopeguard::guard(conn, |conn| mark_and_close::<C>(conn, Handle::close_or_kill))
 }
 
 /// Disarms the drop guard, so that the connection stays usable. Call this only when no response is outstanding.
-pub(crate) fn finished<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, response: T) -> T {
+pub(crate) fn disarm_poison<C: AnyConnection, T>(conn: PoisonOnDrop<'_, C>, response: T) -> T {
     ScopeGuard::into_inner(conn);
     response
 }

@@ -9,7 +9,7 @@ use diesel::mysql::Mysql;
 
 use super::{
     NamedLock,
-    cancel::{finished, poison_on_drop},
+    cancel::{disarm_poison, poison_on_drop},
     keep_alive,
     work::AsyncWork,
 };
@@ -196,7 +196,7 @@ pub trait NamedLockExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> {
         Box::pin(async move {
             let (name, mut conn) = (name?, poison_on_drop(self));
             let holds = holds_lock::<Nonblocking, Self>(&mut conn, &name).await;
-            Ok(finished(conn, holds)?)
+            Ok(disarm_poison(conn, holds)?)
         })
     }
 }

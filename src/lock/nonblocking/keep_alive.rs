@@ -18,9 +18,9 @@ use tokio::{
 };
 
 use super::{
-    cancel::{AnyOwnedConnection, finished, poison_on_drop},
+    cancel::{AnyOwnedConnection, disarm_poison, poison_on_drop},
     section::ActiveSection,
-    work::caught,
+    work::catch_panic,
 };
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
@@ -222,7 +222,7 @@ where
 {
     let computed = Notify::new();
     let mut pings = pin!(ping_until(watch, conn, interval.max(SHORTEST_INTERVAL), &computed));
-    let mut compute = pin!(caught(compute));
+    let mut compute = pin!(catch_panic(compute));
     let value = poll_fn(|cx| {
         let _ = pings.as_mut().poll(cx);
         compute.as_mut().poll(cx)
@@ -241,7 +241,7 @@ async fn ping_until<C: AnyConnection>(watch: &Watch, conn: &mut C, interval: Dur
         let sent = watch.elapsed();
         let mut pinged = poison_on_drop(conn);
         let response = ping::<Nonblocking, C>(&mut pinged).await.map(|()| true);
-        if !watch.record_response(sent, finished(pinged, response)) {
+        if !watch.record_response(sent, disarm_poison(pinged, response)) {
             watch.mark_lost();
             status::mark_broken(conn);
             // Kill the session. If the ping was only interrupted, the session is still alive, and the release could

@@ -8,8 +8,8 @@ use std::{
 };
 
 use super::{
-    cancel::{AnyOwnedConnection, AsyncAccess, CloseOnDrop, finished, poison_on_drop},
-    work::{AsyncWork, caught},
+    cancel::{AnyOwnedConnection, AsyncAccess, CloseOnDrop, disarm_poison, poison_on_drop},
+    work::{AsyncWork, catch_panic},
 };
 #[cfg(feature = "job")]
 use crate::driver::access::Reborrowed;
@@ -100,7 +100,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         T: Send,
         for<'r> F: AsyncFnOnce(&'r mut P::Outer) -> T + AsyncWork<&'r mut P::Outer, T, Future: Send> + Send,
     {
-        let outcome = self.idle_scope().run(pin!(caught(async { work(self.outer()).await }))).await;
+        let outcome = self.idle_scope().run(pin!(catch_panic(async { work(self.outer()).await }))).await;
         match outcome {
             Ok(value) => self.finish(value).await.section,
             Err(panic) => {
@@ -153,7 +153,7 @@ impl<P: AsyncAccess> ActiveSection<P> {
         let (conn, tracker) = self.armed.parts();
         let mut conn = poison_on_drop(conn.conn.connection());
         let holds = scope.run(pin!(tracker.still_holds::<Nonblocking, _>(&mut **conn))).await;
-        Ok(finished(conn, holds)?)
+        Ok(disarm_poison(conn, holds)?)
     }
 
     /// Kills the session, so that releasing the section's locks later returns `Lost`.

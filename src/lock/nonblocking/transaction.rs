@@ -7,7 +7,7 @@ use scopeguard::ScopeGuard;
 use super::work::AsyncWork;
 use crate::{
     driver::{connection::nonblocking::AnyConnection, nonblocking::Nonblocking, status::nonblocking as status},
-    section::queries::{roll_back_plainly, roll_back_refused},
+    section::queries::{roll_back_after_failed_commit, roll_back_raw_sql},
 };
 
 /// Runs `work` inside a transaction, like Diesel's `transaction`, but retries a `ROLLBACK` that `KILL QUERY` has
@@ -53,7 +53,7 @@ where
         Ok(value) => {
             status::depth(conn)?;
             if let Err(refused) = C::TransactionManager::commit_transaction(conn).await {
-                roll_back_refused::<Nonblocking, C>(conn).await;
+                roll_back_after_failed_commit::<Nonblocking, C>(conn).await;
                 return Err(refused.into());
             }
             Ok(value)
@@ -72,7 +72,7 @@ async fn roll_back<C: AnyConnection>(conn: &mut C) -> QueryResult<()> {
     if status::depth(conn).is_ok() {
         return Err(interruption);
     }
-    if depth == 1 && roll_back_plainly::<Nonblocking, C>(conn).await.is_ok() {
+    if depth == 1 && roll_back_raw_sql::<Nonblocking, C>(conn).await.is_ok() {
         status::set_no_transaction(conn);
     }
     Ok(())

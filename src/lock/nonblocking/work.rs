@@ -32,7 +32,7 @@ where
 /// The future is boxed, because otherwise each level of nested sections would make the outermost future four times as
 /// large. The future's type is erased, because otherwise the compiler would have to look through every level to prove
 /// `Send`, and would exceed its recursion limit.
-pub(crate) fn caught<'a, T>(
+pub(crate) fn catch_panic<'a, T>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = Result<T, Box<dyn Any + Send>>> {
     let mut future: Pin<Box<dyn Future<Output = T> + Send + 'a>> = Box::pin(future);

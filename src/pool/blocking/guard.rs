@@ -148,7 +148,7 @@ where
         let mut watched = keep_alive::keep_alive(self, interval, names_and_id, Self::still_holds)?;
         // End the turns when the `WatchedGuard` is dropped, even if the ping thread is stuck on a dead connection and
         // still owns this guard. Otherwise no thread of this process could get the lock until the network recovers.
-        watched.abandon = Box::new(move || {
+        watched.after_drop = Box::new(move || {
             if let Some(turns) = turns.upgrade() {
                 turns.lock().unwrap_or_else(PoisonError::into_inner).clear();
             }

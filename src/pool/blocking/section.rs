@@ -82,7 +82,7 @@ where
         let (first, others) = self.lock.names().split_first().expect("a lock has a name");
         let supports_hand_off = self.options.hand_offs.applies_to(self.lock, &self.request);
         let takes_hand_off = supports_hand_off && (accepts_unproven || !self.options.hand_offs.group_confirmation);
-        let (turn, hand_off) = match self.request.is_in_line() {
+        let (turn, hand_off) = match self.request.needs_queue() {
             true => self.wait_for_turn(first, takes_hand_off).map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
@@ -155,7 +155,7 @@ where
             let request = Request { first_wait: deadline.remaining(), ..self.request.clone() };
             match section::begin(conn, self.lock.locks().clone(), request) {
                 Ok(active) => return Ok(active),
-                Err((_, NamedLockError::Broken { .. })) if retries_left > 0 && !deadline.has_expired() => {
+                Err((_, NamedLockError::Broken { .. })) if retries_left > 0 && !deadline.has_timed_out_waiting() => {
                     retries_left -= 1;
                 }
                 Err((mut conn, error)) => return Err(self.wait_times.add_to(section::with_holder(error, &mut *conn))),

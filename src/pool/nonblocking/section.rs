@@ -26,7 +26,7 @@ use crate::{
         nonblocking::{
             section::ActiveSection,
             transaction::transaction,
-            work::{AsyncWork, caught},
+            work::{AsyncWork, catch_panic},
         },
         owned::Owned,
     },
@@ -60,7 +60,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
-        let outcome = scope.run(pin!(caught(async { work(pooled.active.conn()).await }))).await;
+        let outcome = scope.run(pin!(catch_panic(async { work(pooled.active.conn()).await }))).await;
         Ok(release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await)
     }
 
@@ -76,7 +76,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         let (shared, lock) = (self.shared.clone(), self.lock.clone());
         let mut pooled = self.enter().await?;
         let scope = pooled.active.idle_scope();
-        let outcome = scope.run(pin!(caught(transaction(pooled.active.conn(), work)))).await;
+        let outcome = scope.run(pin!(catch_panic(transaction(pooled.active.conn(), work)))).await;
         release_or_hand_off(&shared.hand_offs, lock.names(), pooled, outcome).await.into_result()
     }
 
@@ -93,7 +93,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
 
     async fn wait_and_begin(&mut self) -> Result<PooledLock<P, DB>, NamedLockError> {
         let supports_hand_off = self.shared.hand_offs.applies_to(&self.lock, &self.request);
-        let (turn, hand_off) = match self.request.is_in_line() {
+        let (turn, hand_off) = match self.request.needs_queue() {
             true => self.wait_for_turn(0, supports_hand_off).await.map(|(turn, hand_off)| (Some(turn), hand_off))?,
             false => (None, None),
         };
@@ -130,7 +130,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
         }
         // If the turn comes after the deadline, there is no time left to acquire the lock. Keep such a turn only if the
         // lock was handed off with it.
-        let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_expired());
+        let turn = turn.filter(|(_, hand_off)| hand_off.is_some() || !deadline.has_timed_out_waiting());
         turn.ok_or_else(|| timed_out_in_queue(name, deadline, self.shared.queue.holder(name)))
     }
 
@@ -155,7 +155,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> PooledSection<P, DB> {
                 Ok(active) => return Ok(active),
                 Err(failure) => failure,
             };
-            if failure.is_broken() && retries_left > 0 && !deadline.has_expired() {
+            if failure.is_broken() && retries_left > 0 && !deadline.has_timed_out_waiting() {
                 retries_left -= 1;
                 drop(failure.into_parts());
             } else {
