@@ -1,6 +1,7 @@
-//! Runs and reverts migrations one by one, so that an error says how far they came.
+//! Runs and reverts migrations one by one, so that an error can report which ones were completed.
 //!
-//! These are the functions of [`migration`](super) for both backends, `Mysql` and `Mariadb`. They take no lock.
+//! These functions work like those of [`migration`](super), but accept both backends, `Mysql` and `Mariadb`. They
+//! acquire no lock.
 
 use diesel::migration::{Migration, MigrationSource, MigrationVersion};
 use diesel_migrations::{MigrationError as Diesels, MigrationHarness};
@@ -69,7 +70,8 @@ fn newest_applied<DB: NamedLockBackend>(
     let mut all = source.migrations().map_err(MigrationError::unplanned)?;
     let mut applied = recorded.iter().map(Version::as_owned).collect::<Vec<_>>();
     for version in recorded {
-        // An application that copied the folders of the first release still knows their versions.
+        // Translate a version that the first release recorded into today's version of that migration. Skip this if
+        // `source` has the old version, as it does in an application that copied that release's folders.
         let is_known = all.iter().any(|migration| migration.name().version() == version);
         if let Some(current) = versions::renamed(&version).filter(|_| !is_known) {
             applied.retain(|other| *other != version && *other != current);

@@ -1,4 +1,4 @@
-//! A harness that commits each step.
+//! A migration harness that commits after each migration.
 
 use std::thread;
 
@@ -15,15 +15,21 @@ use crate::driver::{
     transaction::{commit, commit_with_retry, roll_back},
 };
 
-/// Diesel records a migration that runs without a transaction by a plain statement. Without autocommit, that record
-/// would be lost when the connection is closed.
+/// Wraps a connection's harness, and commits after each migration that it runs or reverts.
+///
+/// If a migration runs without a transaction, Diesel records its version but never commits. In a session without
+/// autocommit, that record would be lost when the connection is closed.
 pub(super) struct Committing<'c, C> {
     pub(super) conn: &'c mut C,
     pub(super) is_galera: bool,
 }
 
 impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
-    /// On MariaDB, a commit that waits for a backup and is killed is a rollback. Then there is nothing left to commit.
+    /// Commits the record that `version` was applied or reverted, and retries if the commit fails.
+    ///
+    /// On MariaDB, killing a commit that waits for a backup rolls the transaction back, so the retry succeeds with
+    /// nothing to commit. After a retry, this therefore checks Diesel's table, and returns the first error if the
+    /// change is missing.
     fn commit(&mut self, version: &MigrationVersion<'_>, applied: bool) -> Result<()> {
         let Err(first) = ready(commit::<Blocking, C>(self.conn)) else { return Ok(()) };
         cache::clear(self.conn);
@@ -31,8 +37,10 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
         if self.conn.applied_migrations()?.contains(version) == applied { Ok(()) } else { Err(first.into()) }
     }
 
-    /// The lock is not known to other Galera nodes, whose DDL aborts a transaction here. So a step that is safe to
-    /// repeat is retried there.
+    /// Runs `step`, and retries it after an error if the server is a Galera node. `step` must be safe to repeat.
+    ///
+    /// The lock covers only one node, so another node may migrate at the same time. Its DDL then aborts our
+    /// transaction.
     fn retry_on_galera<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let mut pauses = pauses();
         loop {
@@ -40,7 +48,7 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
             let Some(pause) = pauses.next().filter(|_| outcome.is_err() && self.is_galera) else { return outcome };
             cache::clear(self.conn);
             // The abort may have been reported to Diesel's `ROLLBACK`, which Diesel does not retry, or to its `COMMIT`,
-            // after which only Diesel 2.3.14 and newer roll back.
+            // after which only Diesel 2.3.14 and newer roll back. So roll back here before the next attempt.
             if !status::is_in_test_transaction(self.conn) && ready(roll_back::<Blocking, C>(self.conn)).is_ok() {
                 status::set_no_transaction(self.conn);
             }

@@ -1,4 +1,4 @@
-//! The error of migrations, with how far they came.
+//! The error type for migrations.
 
 use std::{error::Error, fmt};
 
@@ -7,7 +7,8 @@ use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 use super::{IDLE_LIMIT, versions};
 use crate::error::NamedLockError;
 
-/// The error of migrations under a lock, with what was done before.
+/// An error from running or reverting migrations. If any migration was started, the error lists those that were
+/// completed.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -26,8 +27,8 @@ use crate::error::NamedLockError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
-    /// The lock was not acquired. No migration has run, and nothing is held. In a section of your own, it may also be
-    /// that the lock was lost: see the [variant](NamedLockError).
+    /// The lock was not acquired. No migration has run, and nothing is held. If you call the free functions inside your
+    /// own section, this can also mean that the lock was lost, so check the variant of the [`NamedLockError`].
     #[error(transparent)]
     Lock(#[from] NamedLockError),
 
@@ -35,21 +36,22 @@ pub enum MigrationError {
     #[error("no database is selected on this connection: name the database to migrate in its URL")]
     NoDatabase,
 
-    /// It could not be found out which migrations are pending, for example because `KILL QUERY` interrupted a query of
-    /// the harness. Nothing has run.
+    /// The pending or applied migrations could not be determined, for example because `KILL QUERY` interrupted a query
+    /// of the harness. Nothing has run.
     #[error(
         "no migration was run or reverted, because the pending and applied migrations could not be determined: {source}"
     )]
     #[non_exhaustive]
     Unplanned {
-        /// The error of the server, of the source of the migrations, or of the harness.
+        /// The error from the server, the migration source or the harness.
         r#source: Box<dyn Error + Send + Sync>,
     },
 
     /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL
     /// commits each `CREATE`, `ALTER` and `DROP` by itself.
     ///
-    /// As long as a part is in place, every later run fails at this version. [`MigrationExt`](super::MigrationExt) has
+    /// The next run starts this migration from its beginning, which fails if a statement can't be repeated. So undo or
+    /// finish the applied part by hand. [`MigrationExt`](super::MigrationExt) has
     /// killed the session, whose state is unknown. Use a new connection.
     #[error(
         "migration {name} failed to {step} (version {version}; completed before it: {}), and may be partly applied: \
@@ -59,15 +61,15 @@ pub enum MigrationError {
     )]
     #[non_exhaustive]
     Failed {
-        /// Whether it was to be run or reverted.
+        /// Whether the migration was being run or reverted.
         step: Step,
         /// The version that failed.
         version: MigrationVersion<'static>,
         /// The full name of the migration.
         name: String,
-        /// What this call had run or reverted before, in this order.
+        /// The versions that this call ran or reverted before the failure, in the order of execution.
         done: Vec<MigrationVersion<'static>>,
-        /// The error of the server or of the harness.
+        /// The error from the server or the harness.
         r#source: Box<dyn Error + Send + Sync>,
     },
 
@@ -75,9 +77,9 @@ pub enum MigrationError {
     #[error("the migrations have finished ({}), but another process may have migrated meanwhile: {source}", listed(.done))]
     #[non_exhaustive]
     Lost {
-        /// What this call ran or reverted, in this order.
+        /// The versions that this call ran or reverted, in the order of execution.
         done: Vec<MigrationVersion<'static>>,
-        /// The error of the lock.
+        /// The error from the release of the lock.
         r#source: NamedLockError,
     },
 }
@@ -102,7 +104,7 @@ impl MigrationError {
     }
 }
 
-/// What was to be done with a migration. A part of [`MigrationError::Failed`].
+/// Whether a migration was being run or reverted when it [failed](MigrationError::Failed).
 ///
 /// ```
 /// use diesel_named_lock::migration::Step;
@@ -111,9 +113,9 @@ impl MigrationError {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Its `up.sql`.
+    /// The migration was being run (its `up.sql`).
     Run,
-    /// Its `down.sql`.
+    /// The migration was being reverted (its `down.sql`).
     Revert,
 }
 
@@ -126,8 +128,10 @@ impl fmt::Display for Step {
     }
 }
 
-/// Undoing a migration of this crate would reset the fencing tokens. A copy of one may have any version, but its error
-/// names the table.
+/// Returns the advice for the message of a failed migration.
+///
+/// Users must not undo this crate's own migrations, because that would reset the fencing tokens. An application's copy
+/// of such a migration may have any version, so copies are recognised by the table name in the error.
 fn advice(version: &MigrationVersion<'_>, cause: &dyn Error) -> &'static str {
     if versions::is_own(version) || cause.to_string().contains("named_lock_") {
         "keep the tables of diesel-named-lock, which hold its tokens and runs; its current migrations are safe to repeat, so remove \

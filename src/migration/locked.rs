@@ -29,8 +29,8 @@ use crate::{
     section::log_line::TARGET,
 };
 
-/// Returns whether every migration of `source` is known to be applied. In any doubt, the caller finds out under the
-/// lock.
+/// Returns whether every migration of `source` is known to be applied. Returns `false` after any error, so that the
+/// caller checks again under the lock.
 pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl MigrationSource<C::Backend>) -> bool {
     if status::depth(conn) != Ok(0) {
         return false;
@@ -38,11 +38,13 @@ pub(super) fn is_up_to_date<C: AnyConnection>(conn: &mut C, source: &impl Migrat
     let (Ok(wanted), Ok(applied)) = (source.migrations(), ready(applied_versions::<Blocking, C>(conn))) else {
         return false;
     };
-    // Without autocommit, the query has begun a transaction, which could block the process that migrates.
+    // Without autocommit, the query has begun a transaction, which could block a process that is migrating. So commit
+    // it.
     ready(commit_with_retry::<Blocking, C>(conn)).is_ok()
         && wanted.iter().all(|migration| applied.contains(&migration.name().version()))
 }
 
+/// Calls `work` under the database's migration lock. `work` returns the versions that it ran or reverted.
 pub(super) fn locked<C, T>(
     conn: &mut C,
     timeout: Duration,
@@ -53,12 +55,13 @@ where
     T: AsRef<[MigrationVersion<'static>]> + Into<Vec<MigrationVersion<'static>>>,
 {
     let lock = database_lock(conn)?;
-    // A migration may panic, too.
+    // A migration that panics may leave any settings behind, so the session is killed in that case.
     let mut conn = scopeguard::guard_on_unwind(conn, kill_silently);
     let mut is_dirty = false;
     let migrate = |conn: &mut C| {
         let before = ready(Settings::read::<Blocking, C>(conn)).map_err(MigrationError::unplanned)?;
-        // Diesel caches the harness's statements, too.
+        // A cached statement that has failed may hang if it runs again, and Diesel caches the harness's statements. So
+        // clear the cache after an error.
         let outcome = work(&mut Committing { conn, is_galera: before.is_galera() }).inspect_err(|_| cache::clear(conn));
         is_dirty = match &outcome {
             Ok(done) => !done.as_ref().is_empty() && !restore(conn, &before),
@@ -67,8 +70,8 @@ where
         outcome
     };
     let section = acquire(&mut **conn, &lock, timeout).map(|active| active.run(migrate));
-    // Nothing has panicked in this call. The guard would still fire if the call runs in a destructor during another
-    // panic.
+    // Disarm the guard, since nothing has panicked here. It would still fire if this call runs in a destructor during
+    // another panic.
     let conn = ScopeGuard::into_inner(conn);
     if is_dirty {
         kill_silently(conn);
@@ -84,7 +87,8 @@ where
     }
 }
 
-/// Logs a wait, which would otherwise look like a program that hangs at its start.
+/// Acquires the lock. If the lock is busy, this logs a message before waiting, because the program would otherwise
+/// appear to hang at startup.
 fn acquire<'c, C: AnyConnection>(
     conn: &'c mut C,
     lock: &NamedLock,
@@ -100,7 +104,8 @@ fn acquire<'c, C: AnyConnection>(
     }
 }
 
-/// Returns whether the settings were restored. If not, the migrations have still succeeded.
+/// Restores the session's settings, and returns whether that succeeded. A failure is only logged, because the
+/// migrations themselves have succeeded.
 fn restore<C: AnyConnection>(conn: &mut C, settings: &Settings) -> bool {
     let Err(error) = ready(settings.restore::<Blocking, C>(conn)) else { return true };
     warn!(target: TARGET, "the migrations have succeeded, but their session is killed, since its settings can't be restored: {error}");

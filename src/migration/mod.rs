@@ -1,8 +1,8 @@
-//! Diesel's migrations, one process at a time. Needs feature `migrations`.
+//! Runs Diesel's migrations in one process at a time. Needs the feature `migrations`.
 //!
-//! `diesel_migrations` locks nothing. If several processes start together on an empty database, one migrates and the
-//! others fail ("table already exists"). [`MigrationExt`] runs the migrations under a named lock. It finds out what is
-//! pending while it holds the lock, so that the second process finds nothing to do:
+//! `diesel_migrations` takes no lock. If several processes start together on an empty database, one migrates and the
+//! others fail ("table already exists"). [`MigrationExt`] runs the migrations under a named lock. It checks which
+//! migrations are pending while it holds the lock, so a process that had to wait finds nothing left to do:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -22,12 +22,14 @@
 //! }
 //! ```
 //!
-//! In the repository, `examples/run migration_guard` shows six processes, without the lock and with it.
+//! In the repository, `examples/run migration_guard` shows six processes that migrate together, first without the lock
+//! and then with it.
 //!
-//! # A lock, or a harness, of your own
+//! # Using your own lock or harness
 //!
-//! The functions of this module do the same on any [`MigrationHarness`], and lock nothing. Call them inside a section.
-//! With the lock that `MigrationExt` acquires, and a harness that prints:
+//! The free functions of this module, such as [`run_pending`], work on any [`MigrationHarness`]. They acquire no lock,
+//! so call them inside a section. This example uses the same lock as `MigrationExt`, with a harness that prints its
+//! progress:
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -45,26 +47,27 @@
 //! # }
 //! ```
 //!
-//! For another name, put `NamedLock::new("shop:schema")?` in place of `database_lock(conn)?`.
+//! To use a different lock name, put `NamedLock::new("shop:schema")?` in place of `database_lock(conn)?`.
 //!
 //! # What a migration leaves in its session
 //!
 //! A session keeps what a migration has set in it, such as `foreign_key_checks = 0`, and the next user of a pooled
-//! connection would get that. So after a success, [`MigrationExt`] unlocks tables, and restores the session's system
-//! variables and current database. The connection stays usable. As with Diesel alone, user variables, temporary tables,
-//! roles and named locks stay, so a migration must clean those up itself.
+//! connection would inherit that setting. So after a success, [`MigrationExt`] unlocks tables, and restores the
+//! session's system variables and current database. The connection stays usable. As with Diesel alone, user variables,
+//! temporary tables, roles and named locks stay, so a migration must clean those up itself.
 //!
-//! If a migration fails or panics, the session is killed: a pool replaces the connection, and you must replace a plain
-//! one. The lock of any section around the call is then lost. The same happens, with a warning in the log, if a setting
-//! can't be restored.
+//! If a migration fails or panics, `MigrationExt` kills the session. A pool replaces the connection, but you must
+//! reconnect if the connection does not come from a pool. If the call is inside another section, that section loses its
+//! lock. The session is also killed, with a warning in the log, if a setting can't be restored.
 //!
-//! The functions of this module restore nothing, because they get a harness and not its connection.
+//! The free functions of this module restore nothing, because they receive a harness and can't reach its connection.
 //!
 //! # Two sets of migrations
 //!
-//! Yours and [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`. Their versions never
-//! collide: those of this crate end in `namedlock`, unlike a date. They also sort before every date, so the last
-//! migration is always one of yours. Run one set after the other, in any order, on the same connection:
+//! Your migrations and this crate's [`MIGRATIONS`] are both recorded in Diesel's table `__diesel_schema_migrations`.
+//! This crate's versions end in `namedlock`, so they never collide with a version that is a date. They also sort before
+//! every date, so the last migration is always one of yours. Run one set after the other, in any order, on the same
+//! connection:
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -79,9 +82,9 @@
 //! # }
 //! ```
 //!
-//! To revert or redo the last migration, your own set is enough, also for `diesel migration revert`. To revert **all**
-//! of them, Diesel must know every applied version. Give it both sets as one. (Or copy the SQL of this crate into your
-//! own set, instead of all this.)
+//! To revert or redo the last migration, you only need your own set, and `diesel migration revert` works as usual. To
+//! revert **all** migrations, Diesel must know every applied version. Either copy this crate's SQL into your own set,
+//! or combine both sets into one source:
 //!
 //! ```
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
@@ -103,28 +106,36 @@
 //!
 //! Diesel sends a file of SQL as one batch. If `KILL QUERY` interrupts it between two of its statements, the server
 //! drops the rest silently. Then the client waits for the next response, and the server for the next statement. The
-//! lock is held until one of them gives up, by default after 8 hours (`wait_timeout`). Any `batch_execute` of several
+//! lock stays held until one side times out, by default after 8 hours (`wait_timeout`). Any `batch_execute` of several
 //! statements has this fault, on MariaDB and on MySQL, with or without this crate.
 //!
-//! So under the lock of [`database_lock`], [`IDLE_LIMIT`] bounds the session's timeouts: the server closes the
-//! connection, the migration fails, and the lock is free. The limit does not affect a statement that runs for longer.
+//! To end such a hang, [`database_lock`] lowers the session's timeouts to [`IDLE_LIMIT`]. After that time, the server
+//! closes the connection, which fails the migration and frees the lock. A statement that runs for longer than the limit
+//! is not affected.
 //!
-//! # What it does not promise
+//! # Limitations
 //!
 //! * **A migration is not atomic.** MySQL commits each `CREATE`, `ALTER` and `DROP` by itself (MySQL manual,
-//!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, a part of it
-//!   stays. [`MigrationError::Failed`] names the version, in this process and in each later one.
+//!   "Statements That Cause an Implicit Commit"). If a migration fails, or its session dies half-way, the statements
+//!   that have already run stay in effect. [`MigrationError::Failed`] names the version, in this process and in each
+//!   later process that fails at the same migration.
 //! * **A killed process may leave a migration that is done but not recorded.** Diesel sends `up.sql` as one batch, and
-//!   the server may execute it although the client is gone: MariaDB did so to the end, MySQL stopped at the next
-//!   statement. That session keeps the lock until it has ended, so no other process gets in between. If the SQL can run
-//!   twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the migration without help.
-//! * **Without autocommit, the functions of this module do not commit** the record of a migration that runs without a
-//!   transaction (`run_in_transaction = false`). Commit after them. [`MigrationExt`] does.
-//! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** Those that it leaves out would run
-//!   again. Don't set it.
+//!   the server may execute it although the client is gone: in our tests, MariaDB finished the batch and MySQL stopped
+//!   at the next statement. The session keeps the lock until it has ended, so no other process migrates in the
+//!   meantime. If the SQL can run twice (`CREATE TABLE IF NOT EXISTS`), the next process then finishes the migration
+//!   without help.
+//! * **Without autocommit, the free functions of this module do not commit** the record of a migration that runs
+//!   without a transaction (`run_in_transaction = false`). Commit after you call them. [`MigrationExt`] commits for
+//!   you.
+//! * **`sql_select_limit` also limits Diesel's list of the applied migrations.** A migration that is missing from that
+//!   list would run again, so don't set this variable.
 //! * **Only programs that acquire the lock are excluded.** `diesel migration run` does not acquire it.
 //! * **A revert is not idempotent.** If several processes call `revert_last_migration_locked`, each reverts one
 //!   migration.
+
+// `locked` acquires the lock, and restores or kills the session afterwards (`sql::settings`). Inside the lock,
+// `any_backend` decides which migrations to run, and runs them one at a time through the `Committing` harness, which
+// commits each one. `steps` has the same functions as `any_backend`, fixed to the `Mysql` backend.
 
 pub mod any_backend;
 mod committing;
@@ -163,13 +174,13 @@ use crate::{
     statement::backend::NamedLockBackend,
 };
 
-/// The migrations for the tables of this crate: of [`next_token`](crate::fence::next_token), and of the ledger of
-/// [`SingletonJob`](crate::job::SingletonJob).
+/// The migrations that create this crate's tables: one for [fencing tokens](crate::fence::next_token), and one that
+/// records the runs of a [`SingletonJob`](crate::job::SingletonJob).
 ///
 /// They also upgrade the tables of any earlier release, keep every row, and are safe to repeat.
 ///
 /// The SQL is in the folder `migrations/` of this crate. Copy it if you would rather have it among your own migrations.
-/// [`migration`](self) shows how to run both sets.
+/// The [module documentation](self#two-sets-of-migrations) shows how to run these migrations beside yours.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -182,21 +193,21 @@ use crate::{
 /// ```
 pub const MIGRATIONS: EmbeddedMigrations = embed_migrations!();
 
-/// Diesel's migrations under the [lock of the database](database_lock), on plain and pooled connections, and on any
-/// other connection that is a [`MigrationHarness`].
+/// Runs and reverts Diesel's migrations while holding the [migration lock of the current database](database_lock). It
+/// is implemented for every connection that is a [`MigrationHarness`], pooled or not.
 ///
 /// Each method waits for the lock for at most `timeout`, and logs such a wait at `info`. The time that a migration may
-/// run is not limited. While it holds the lock, the method finds out what there is to do. Each migration is committed
-/// when it is done, also in a session without autocommit.
+/// run is not limited. While it holds the lock, the method checks which migrations it has to run or revert. Each
+/// migration is committed when it is done, also in a session without autocommit.
 ///
 /// After a success, the session's settings are restored. After a failed migration, **the session is killed**.
 /// See [what a migration leaves in its session](self#what-a-migration-leaves-in-its-session).
 pub trait MigrationExt<DB: NamedLockBackend = Mysql>: NamedLockConnection<DB> + MigrationHarness<DB> + 'static {
-    /// Runs what is pending, oldest first, and returns the versions that this call ran: none if another process was
-    /// faster.
+    /// Runs the pending migrations, oldest first, and returns the versions that this call ran. The list is empty if
+    /// another process has already run them.
     ///
-    /// If nothing is pending, it returns at once, even while another process holds the lock for a long migration of its
-    /// own.
+    /// If nothing is pending, this method returns without acquiring the lock. So it does not wait while another process
+    /// holds the lock to run different migrations.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -348,13 +359,14 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// ```
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own, so that applications on
-/// different databases don't wait for each other. Queries the name of the current database, and empties the
-/// connection's statement cache: after `USE`, a cached query of Diesel's harness would still read the migrations of the
-/// database before.
+/// Returns the lock that [`MigrationExt`] acquires. Each database of a server has its own lock, so that applications on
+/// different databases don't wait for each other.
 ///
-/// Letter case does not count: `Shop` and `shop`, which are one database on some systems, share the lock. Its
-/// [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
+/// This function queries the name of the current database. It also clears the connection's statement cache, because
+/// after `USE`, a cached query of Diesel's harness would still read the migrations of the previous database.
+///
+/// The lock ignores the letter case of the database's name, because `Shop` and `shop` are the same database on some
+/// systems. The lock's [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
 ///
 /// Set a [`timeout`](NamedLock::timeout) before you acquire the lock. The default of 10 seconds is shorter than the
 /// idle limit, so a waiter would time out before the lock of a vanished host is free.
@@ -378,7 +390,7 @@ pub fn database_lock<C: AnyConnection>(conn: &mut C) -> Result<NamedLock, Migrat
     const PREFIX: &str = "diesel-migrations";
     let database = match ready(current_database::<Blocking, C>(conn)) {
         Ok(database) => database,
-        // The driver's error alone would read like an outage of the server.
+        // This connection is marked as broken. Say so, because the driver's error alone would suggest a server outage.
         Err(failed) if status::depth(conn).is_err() => {
             return Err(NamedLockError::Broken { name: LockName::from_static(PREFIX), source: failed.error }.into());
         }

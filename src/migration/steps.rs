@@ -1,5 +1,5 @@
-//! The functions of [`any_backend`] for `Mysql`. A type parameter for the backend would break callers that name `H` and
-//! `S`.
+//! The functions of [`any_backend`], fixed to the `Mysql` backend. They are separate functions because an additional
+//! type parameter for the backend would break callers that specify `H` and `S`.
 
 use diesel::{
     migration::{MigrationSource, MigrationVersion},
@@ -9,7 +9,7 @@ use diesel_migrations::MigrationHarness;
 
 use super::{any_backend, error::MigrationError};
 
-/// Runs what is pending, oldest first, and returns the versions that it ran. Acquires no lock: call it inside a
+/// Runs the pending migrations, oldest first, and returns the versions that it ran. Acquires no lock: call it inside a
 /// section.
 ///
 /// ```no_run
@@ -51,8 +51,8 @@ where
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::Unplanned`] if none is applied, or if the last one is not in `source`. Returns
-/// [`MigrationError::Failed`] if it fails.
+/// Returns [`MigrationError::Unplanned`] if no migration is applied, or if the last one is not in `source`. Returns
+/// [`MigrationError::Failed`] if reverting the migration fails.
 pub fn revert_last<H, S>(harness: &mut H, source: S) -> Result<MigrationVersion<'static>, MigrationError>
 where
     H: MigrationHarness<Mysql>,
@@ -78,8 +78,8 @@ where
 ///
 /// # Errors
 ///
-/// Returns [`MigrationError::Unplanned`] if an applied migration is not in `source`. Then none is reverted, unlike with
-/// Diesel's `revert_all_migrations`. Returns [`MigrationError::Failed`] if one fails.
+/// Returns [`MigrationError::Unplanned`] if an applied migration is not in `source`. In that case nothing is reverted,
+/// unlike with Diesel's `revert_all_migrations`. Returns [`MigrationError::Failed`] if reverting a migration fails.
 pub fn revert_all<H, S>(harness: &mut H, source: S) -> Result<Vec<MigrationVersion<'static>>, MigrationError>
 where
     H: MigrationHarness<Mysql>,

@@ -12,7 +12,8 @@ pub(super) fn is_own(version: &MigrationVersion<'_>) -> bool {
     version.to_string().ends_with("namedlock")
 }
 
-/// Returns today's version for one of the first release.
+/// Returns today's version of a migration that the first release recorded as `version`, or `None` for any other
+/// version.
 pub(super) fn renamed(version: &MigrationVersion<'_>) -> Option<MigrationVersion<'static>> {
     RENAMED.into_iter().find(|(old, _)| *version == (*old).into()).map(|(_, new)| new.into())
 }

@@ -76,8 +76,8 @@ async fn wait_once<D: Driver<C>, C>(
 
 /// Continues a wait that the session's `max_execution_time` has ended early.
 ///
-/// An optimizer hint on every acquire would prevent the interruption, but would make an uncontended section on MySQL
-/// 4–5 % slower.
+/// An optimizer hint on every acquire would prevent the interruption, but would slow down uncontended sections on
+/// MySQL.
 async fn resume_after_time_limit<D: Driver<C>, C>(
     conn: &mut C,
     name: &LockName,

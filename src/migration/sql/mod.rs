@@ -1,4 +1,4 @@
-//! The queries around locked migrations.
+//! The queries that this crate sends before and after it runs migrations.
 
 pub(super) mod settings;
 
@@ -14,10 +14,10 @@ use crate::driver::{
     retry::{Failed, RetryOn, retry},
 };
 
-/// The name of the current database, if there is one.
+/// Returns the name of the current database, if there is one.
 ///
-/// As bytes, which are UTF-8: a text, the server converts to the session's character set, and if that lacks a
-/// character, to `?`. With a limit, for `sql_select_limit` may be 0.
+/// The query reads the name as UTF-8 bytes. The server would convert text to the session's character set, and replace
+/// any character that this set lacks with `?`. The `LIMIT` overrides `sql_select_limit`, which may be 0.
 pub(crate) async fn current_database<D: Driver<C>, C>(conn: &mut C) -> Result<Option<String>, Failed> {
     let query = || sql::<Nullable<Binary>>("SELECT CAST(DATABASE() AS BINARY) LIMIT 1");
     let names: Vec<Option<Vec<u8>>> = retry!(D, conn, RetryOn::UnknownError, D::rows(conn, query()).await)?;

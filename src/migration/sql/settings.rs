@@ -1,4 +1,5 @@
-//! Restores what migrations have changed in their session, so that it does not reach the next user of the connection.
+//! Restores the session settings that migrations have changed, so that the next user of the connection does not inherit
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::driver::{
     retry::{Failed, RetryOn, batch_with_retry, retry},
 };
 
-/// These follow from ordinary statements. Setting them would be wrong, or need a privilege.
+/// Variables that change as a side effect of ordinary statements. They are not restored, because setting them would be
+/// wrong or would need a privilege.
 const NOT_SETTINGS: [&str; 8] = [
     "character_set_database",
     "collation_database",
@@ -26,13 +28,15 @@ const NOT_SETTINGS: [&str; 8] = [
     "statement_id",
 ];
 
-/// The server's errors for a variable that is global or read-only. `SHOW SESSION VARIABLES` lists those, too.
+/// The error numbers for setting a global or read-only variable. `SHOW SESSION VARIABLES` also lists such variables, so
+/// these errors are ignored.
 const NOT_SETTABLE: [i32; 3] = [1229, 1238, 1621];
 
 /// The current database and the system variables of a session.
 pub(crate) struct Settings {
     database: Option<String>,
-    /// They are restored in alphabetical order, in which a character set precedes the collation that it resets.
+    /// The variables are restored in alphabetical order. Setting a character set resets the matching collation, and
+    /// this order restores the collation afterwards.
     variables: BTreeMap<String, String>,
 }
 
@@ -51,10 +55,10 @@ impl Settings {
         self.variables.get("wsrep_on").is_some_and(|value| value == "ON")
     }
 
-    /// Unlocks tables, and sets back what differs from these settings.
+    /// Unlocks tables, and restores the current database and each variable that has changed since `self` was read.
     pub(crate) async fn restore<D: Driver<C>, C>(&self, conn: &mut C) -> QueryResult<()> {
         batch_with_retry::<D, C>(conn, "UNLOCK TABLES").await?;
-        // This one comes first, because it also limits the list of variables.
+        // Restore `sql_select_limit` first, because it also limits the rows of `SHOW SESSION VARIABLES`.
         if let Some((name, value)) = self.variables.get_key_value("sql_select_limit") {
             set::<D, C>(conn, name, value).await?;
         }
@@ -75,9 +79,9 @@ impl Settings {
 
 async fn set<D: Driver<C>, C>(conn: &mut C, name: &str, shown: &str) -> QueryResult<()> {
     let value = match (name, shown) {
-        // A time would stop the session's clock.
+        // Setting `timestamp` to a number would freeze the session's clock.
         ("timestamp", _) | (_, "DEFAULT") => "DEFAULT".into(),
-        // The servers show NULL as an empty text.
+        // For these variables, `SHOW SESSION VARIABLES` displays NULL as an empty string.
         (
             "character_set_results"
             | "default_tmp_storage_engine"
