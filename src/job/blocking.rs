@@ -61,7 +61,8 @@ impl SingletonJob {
     /// and `per_database` adds two.
     ///
     /// If `KILL QUERY` interrupts a statement on the ledger, the statement is retried, for up to 20 attempts in all.
-    /// Each of these statements is safe to execute twice.
+    /// Each of these statements is safe to execute twice, with one exception: under `lock_per_key`, a retry may count
+    /// one failure twice in the status of the whole job. The key's own count stays right.
     ///
     /// ```no_run
     /// # use diesel::{MysqlConnection, prelude::*};
