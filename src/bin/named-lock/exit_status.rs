@@ -1,7 +1,8 @@
 //! The exit statuses of this program, and the sections of `--help` that list them.
 //!
-//! The program uses a status from `sysexits.h` where a suitable one exists. `doctor` follows the convention of
-//! monitoring plugins. The statuses that describe the user's command follow the convention of shells.
+//! The program uses a status from `sysexits.h` where a suitable one exists. `doctor` and `jobs --success-within`
+//! follow the convention of monitoring plugins. The statuses that describe the user's command follow the convention of
+//! shells.
 
 use rustix::process::WaitStatus;
 
@@ -49,8 +50,10 @@ Exit status: the command's own status, 128 + N if signal N killed the command, o
   64  not run: the command line is wrong, or names no server
   69  not run: the server can't be reached, refused the login or a query, interrupted the wait,
       or is read-only (--require-writable)
-  75  not run: the lock was not free in time, or the job is not due (--conflict-exit-code, --done-exit-code)
-  76  has run, but the lock was lost (another run may have overlapped), or a job's success was not recorded
+  75  not run: the lock was not free in time, or the job is not due
+      (--conflict-exit-code, --done-exit-code)
+  76  has run, but the lock was lost (another run may have overlapped), or a job's success was
+      not recorded
  124  the command was stopped after --max-time
  126  the command can't be executed
  127  the command was not found

@@ -119,8 +119,8 @@ fn row(lock: &str, role: &str, session: &SessionInfo, held_for: Option<Duration>
     ]
 }
 
-/// Returns the text of the column STATEMENT: the session's current statement or "idle", and its age from two seconds
-/// on.
+/// Returns the text of the column STATEMENT: the session's current statement, or "idle". If the session has been in
+/// that state for two seconds or longer, the text also shows for how long.
 fn activity(session: &SessionInfo) -> String {
     let text = match session.statement.as_deref().map(one_line) {
         None => "idle".to_owned(),

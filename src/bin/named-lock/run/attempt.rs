@@ -36,8 +36,8 @@ use crate::{
 /// rejoins the server's queue every 30 seconds, so runs would not get the lock in their order of arrival.
 const ENDLESS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// The time by which a job may exceed its lock timeout. The job may spend this time waiting for its period to begin, or
-/// for a run with another key to start.
+/// The time by which a job may exceed its lock timeout. The job may spend this time waiting for its period to begin.
+/// With `--lock-per-key`, it may instead wait for the job's lock, which a run of another key holds while it starts.
 const JOB_DELAY: Duration = Duration::from_secs(10);
 
 /// The reason why an attempt ended without running the command.
@@ -49,7 +49,7 @@ pub enum NotRun {
     /// The job was skipped, although it has not succeeded for the `--once-for` key and no other process is running that
     /// key. This is separate from `Skipped`, so that `--conflict-exit-code 0` can't make it look like a success.
     KeyNotDone(Failure),
-    /// The server is unreachable, or is read-only despite `--require-writable`. Another attempt may succeed.
+    /// The server is unreachable, or `--require-writable` has rejected a read-only server. Another attempt may succeed.
     Disconnected(Failure),
     /// Any other error. The run ends without another attempt.
     Refused(Failure),
@@ -220,8 +220,8 @@ impl Attempt<'_> {
         let token = if self.options.fenced { Some(self.token(conn, &held).await?) } else { None };
         variables.push(("NAMED_LOCK_TOKEN", token));
         if self.options.job.is_given() {
-            // Allow a longer wait for a locked table from now on, even with `--no-wait`. If the job's success is not
-            // recorded, the job will run again.
+            // From now on, wait up to `--idle-limit` for a locked table, even with `--no-wait`. The wait is worthwhile,
+            // because the job would run again if we failed to record its success.
             sql::limit_table_waits(conn, self.options.idle_limit).await.map_err(Failure::unavailable)?;
         }
         let heartbeat =

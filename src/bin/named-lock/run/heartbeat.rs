@@ -1,8 +1,9 @@
 //! Keeps the session alive while the command runs, and detects the loss of the lock.
 //!
 //! If the network fails, the server frees the lock when the session's idle limit expires. To stop the command before
-//! that happens, we count from the last query that confirmed the lock. After two thirds of the idle limit, the lock
-//! counts as lost. After five sixths, the command must have ended, unless `--on-loss nothing` is given.
+//! that happens, we measure the time since the last query that confirmed the lock. After two thirds of the idle limit,
+//! the lock counts as lost. After five sixths, a command that is still running gets SIGKILL, unless the run has
+//! `--on-loss nothing`.
 
 use std::{future::pending, time::Duration};
 

@@ -61,7 +61,7 @@ pub struct JobOptions {
     pub done_exit_code: Option<u8>,
 
     /// After a failure, skip the command until this time has passed. The time doubles with each further failure, up to
-    /// five times. named-lock does not retry by itself: each invocation makes at most one attempt
+    /// 32 times its initial value. named-lock does not retry by itself: each invocation makes at most one attempt
     #[arg(long, value_name = "TIME", value_parser = positive_duration, requires = "job")]
     retry_backoff: Option<Duration>,
 

@@ -1,5 +1,5 @@
-//! Splits `run` into two processes on Linux, so that the command is still supervised if one of them is suspended or
-//! killed.
+//! Splits `run` into two processes on Linux, so that the command is not left unattended if the user suspends the run,
+//! or if one of the two processes is killed.
 //!
 //! The *launcher* is the process that the user started. It starts this program again as the *supervisor*, forwards
 //! signals to the supervisor, and reports the supervisor's exit status. The supervisor holds the lock and runs the

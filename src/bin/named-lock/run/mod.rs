@@ -11,7 +11,8 @@
 //! 1. [`run`] connects to the server and makes an *attempt* on that connection. If the connection fails before the
 //!    command has started, `run` may reconnect and make another attempt. The command is started at most once.
 //! 2. The module `attempt` acquires the lock, either directly or through a singleton job. During the wait, the module
-//!    `waiting` prints who holds the lock, and the module `watchdog` checks that the connection is not stuck.
+//!    `watchdog` checks that the connection is not stuck. On a terminal or with `--verbose`, the module `waiting` also
+//!    prints who holds the lock.
 //! 3. The module `supervise` starts the command, forwards signals to it, and enforces `--max-time`. Meanwhile, the
 //!    module `heartbeat` periodically confirms that the session still holds the lock. If the lock is lost, `supervise`
 //!    reacts as `--on-loss` specifies.

@@ -96,9 +96,10 @@ pub fn is_caught(signal: i32) -> bool {
     TERMINATING.iter().chain(FORWARDED).any(|caught| caught.as_raw() == signal)
 }
 
-/// Terminates this process with the signal that ended the command, if this process has received the same signal. A
-/// calling shell aborts its script only if its child died of the signal, and not if the child merely exited with 128 +
-/// N.
+/// Terminates this process with the signal that ended the command, if this process has received the same signal.
+///
+/// A calling shell aborts its script only if its child died of the signal. Exiting with the status 128 + N is not
+/// enough.
 pub fn reraise(status: u8) {
     for (signal, received) in RECEIVED.iter() {
         // Skip this in PID 1 of a container, which can't be killed by a signal that it sends to itself.

@@ -104,7 +104,7 @@ impl<'a> SupervisedCommand<'a> {
         })
     }
 
-    /// Reaps ended children, and sends any signals that are due to the processes that the command left behind. Returns
+    /// Reaps ended children, and signals the processes that the command left behind when their time is up. Returns
     /// the command's exit status once the lock may be released, and `None` until then.
     fn exit_status(&mut self) -> Option<u8> {
         let has_descendants = self.reap() | self.descendants.has_orphans();

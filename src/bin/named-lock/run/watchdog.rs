@@ -24,8 +24,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// cover a probe that times out, this pause, and two more probes that are [`PROBE_INTERVAL`] apart.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// The number of consecutive probes that must find our waiting session gone. One probe is not enough, because it may
-/// see the lock as free while the lock passes from one holder to the next.
+/// The number of consecutive probes that must find our waiting session gone before the connection counts as dead. One
+/// probe is not enough, because it may see the lock as free while the lock passes from one holder to the next.
 const MAX_FAILED_PROBES: u32 = 2;
 
 /// If a signal asks us to stop after the command has ended, we keep waiting for at least this long, so that a healthy
@@ -96,8 +96,8 @@ impl Watchdog<'_> {
         }
     }
 
-    /// Returns whether the lock is free and our session is not waiting for it on the server. This happens after a
-    /// failover, when new connections reach a different server than the waiting connection did.
+    /// Returns whether the lock is free and our session is not waiting for it on the server. This can happen after a
+    /// failover, for example, when new connections reach a different server than the waiting connection did.
     async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
         let mut conn = self.address.connect_unless_denied().await?;
         // Also require that the lock is free, because the process list alone is unreliable behind a proxy. Until we

@@ -6,8 +6,8 @@
 
 use mysql_async::{Conn, Error, Opts};
 
-/// The number of login attempts when a failure may be due to the driver bug. Two attempts would be too few: a waiting
-/// run logs in 8,640 times a day, so it would hit the bug twice in a row about once a week.
+/// The maximum number of login attempts when a failure may be due to the driver bug. Two attempts would be too few: a
+/// waiting run logs in 8,640 times a day, so it would hit the bug twice in a row about once a week.
 const ATTEMPTS: usize = 3;
 
 /// The authentication plugin of the last successful login.

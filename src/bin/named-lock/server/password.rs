@@ -61,8 +61,8 @@ impl Passwords {
 
     pub fn refuse(&mut self, password: Password, error: ConnectError) {
         if self.has_succeeded_since_refusal {
-            // The previous login succeeded, so the password on the server has changed since then. It may now be a
-            // password that was refused earlier, so let those be tried again.
+            // The previous login succeeded, so this refusal may mean that the password on the server has changed. The
+            // server may now accept a password that it refused earlier, so forget the earlier refusals.
             self.forget_refusals();
         }
         self.refused.entry(password).or_default().push(error);

@@ -99,8 +99,8 @@ impl Tls {
 /// rustls no longer uses that word for a name mismatch, but its message quotes the expected host name. So we set the
 /// expected host name to `NotValidForName`, which makes the driver recognise the error.
 ///
-/// This is safe, because rustls checks the name only after it has verified the chain. If either library changes this
-/// behaviour, the handshake fails.
+/// This is safe, because rustls checks the name only after it has verified the chain. If the driver stops looking for
+/// that word, or rustls stops quoting the expected name, the handshake fails.
 ///
 /// We don't try the real host name first, because that would add a failed handshake to each invocation, and servers
 /// block a host after too many failed handshakes.
