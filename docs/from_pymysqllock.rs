@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let lock = NamedLock::new(name)?.timeout(Duration::from_secs(60)).acquire(conn)?;
     let lock = lock.keep_alive(Duration::from_secs(10))?;
     critical_task()?;
-    // The lock is released on every way out of this function. Here, it is also known to have been held to the end.
+    // Dropping the guard would release the lock too, but `release` also confirms that it was held to the end.
     lock.into_guard().release()?;
     Ok(())
 }
