@@ -11,31 +11,44 @@ from machine import facts
 MAX_SPREAD = 0.25
 MAX_OTHERS = 0.1
 
-HEAD = f"""# Benchmarks
+HEAD = """# Benchmarks
 
-`benches/run` writes this page; `benches/run CASE` prints one case. Values are medians of rounds. *Ratio* compares with
-the table's first row, round by round. The percentage is the spread: the interquartile range of the ratio, or else of
-the value, over its median. *Noisy* marks a spread above {MAX_SPREAD:.0%}, or other processes using over {MAX_OTHERS}
-CPUs. Counts have no spread."""
+This page shows what a lock costs with this crate, compared with other libraries and with hand-written SQL. The command
+`benches/run` measures everything and writes this page, and `benches/run CASE` prints the tables of one case.
 
-REQUEST = """A *request* is what an async service pays: a checkout from bb8, the lock, one query and the release, at
-1 ms a round trip. With 8 tasks, the value is the elapsed time divided by the number of requests. distributed-lock-mysql
-keeps its lock on a connection of its own pool, so its query needs a second checkout. The tables of *uncontended*
-sections show the cost without a network."""
+Each timing is the median of several rounds. The column *ratio* compares a row with the first row of its table, round by
+round. The [method](#method) explains the rows, and the percentages in parentheses.
+
+The results below come from this run:"""
+
+REQUEST = """\
+In the first tables, a *request* is the work that an async service does for one caller: it checks out a connection from
+bb8, acquires the lock, runs one query and releases the lock. Each round trip to the server takes 1 ms. With 8 tasks,
+the value is the elapsed time divided by the number of requests.
+
+distributed-lock-mysql holds its lock on a connection from its own pool, so it needs a second checkout for the query.
+For the cost of a lock without a network, see the tables of *uncontended* sections."""
 
 CHARTED = "Uncontended section, blocking"
 CHART = "![Time of an uncontended blocking section](benchmark.svg)"
 
-METHOD = """## Method
+METHOD = f"""## Method
 
-* **Uncontended**: warm connections through the Unix socket, client and server pinned to one CPU, rounds in random
-  order. The quorum and the contended cases are not pinned.
-* **Bare** rows send only prepared `GET_LOCK` and `RELEASE_LOCK`. This crate also checks re-entry and the
-  session's identity.
-* **Peers** reuse their lock and connection, without TLS. PyMySQLLock always reconnects.
-* **Latency** comes from a proxy that delays each message.
-* **Instructions** are counted by callgrind, round trips by the server.
-* **Permits**: the table-based alternatives poll every 2 ms."""
+* **The percentage in parentheses** is the spread between the rounds: their interquartile range divided by their median.
+  It describes the ratio. In a table's first row, and in tables without a ratio, it describes the value instead. Counts
+  have no spread.
+* **A result is marked as noisy** if its spread is above {MAX_SPREAD:.0%}, or if other processes used more
+  than {MAX_OTHERS} CPUs during the measurement.
+* **Uncontended sections** run on warm connections through the Unix socket, with the client and the server pinned to one
+  CPU. Each round measures the rows in a random order. The quorum and the contended cases are not pinned.
+* **Rows marked as bare** send only `GET_LOCK` and `RELEASE_LOCK`, as prepared statements. This crate also checks
+  whether the session already holds the lock, and whether the release runs in the same session as the acquire.
+* **The other libraries** reuse their lock object and their connection, and don't use TLS. The exception is PyMySQLLock,
+  which opens a new connection for every acquire.
+* **Network latency** is simulated by a proxy that delays each message.
+* **Instructions** are counted by callgrind, and round trips are counted by the server.
+* **`Permits`** is compared with two semaphores that are built on a table. One reads a counter with `FOR UPDATE`, and
+  the other locks one row per permit with `SKIP LOCKED`. Both poll every 2 ms."""
 
 
 def main():
@@ -70,7 +83,7 @@ def print_parts(figures):
 
 
 def table(figures):
-    head, rows = [""], defaultdict(list)
+    head, rows = ["measured"], defaultdict(list)
     for server in dict.fromkeys(figure["server"] for figure in figures):
         head += [server, "ratio"] if figures[0]["ratio"] else [server]
     for figure in figures:
