@@ -1,4 +1,4 @@
-//! What becomes of a connection of `diesel-async` if a future that used it is dropped.
+//! Shows three ways in which a `diesel-async` connection misbehaves after one of its futures was dropped.
 
 use std::{env, error::Error, future::poll_fn, pin::pin, task::Poll, time::Duration};
 
@@ -19,7 +19,7 @@ struct Row {
     n: i32,
 }
 
-/// Asks the server for `number`, which takes it so many seconds. (`SLEEP` returns 0.)
+/// Runs a query that sleeps for `seconds` and then returns `number`. `SLEEP` returns 0, so `GREATEST` picks `number`.
 async fn ask(conn: &mut AsyncMysqlConnection, number: i32, seconds: i32) -> QueryResult<i32> {
     diesel::select(greatest(sleep(seconds), number)).get_result(conn).await
 }
@@ -29,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let url = env::var("DATABASE_URL")?;
     on_one_connection(&url).await?;
     while_it_is_prepared(&url).await?;
-    // In a task of its own, since it panics.
+    // Run this case in a separate task, because it panics in a debug build.
     println!("a transaction after a dropped BEGIN: {:?}", tokio::spawn(after_a_dropped_begin(url)).await);
     Ok(())
 }
@@ -53,7 +53,7 @@ async fn while_it_is_prepared(url: &str) -> Result<(), Box<dyn Error>> {
     let found =
         sql_query("SELECT n FROM dropped_future WHERE n = ?").bind::<Integer, _>(2).load::<Row>(&mut conn).await;
     println!("DELETE … WHERE n = 1, dropped at once, then SELECT … WHERE n = 2: {found:?}");
-    // The answer was not that to what is executed now.
+    // The `SELECT` has read an earlier response, so the server may still be executing the `DELETE`. Let it finish.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let left: Vec<Row> = sql_query("SELECT n FROM dropped_future").load(&mut other).await?;
     println!("left: {left:?}");

@@ -1,4 +1,4 @@
-//! What Diesel makes of errors whose text is empty. The last line is a segmentation fault.
+//! Shows that Diesel treats an error with an empty message as success. The last query causes a segmentation fault.
 
 use std::{env, error::Error};
 
@@ -9,7 +9,7 @@ define_sql_function! { fn exp(x: Double) -> Double; }
 fn main() -> Result<(), Box<dyn Error>> {
     let conn = &mut MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
 
-    // An error of the application's own, without a text.
+    // Raise an error with an empty message, first directly and then from a procedure.
     println!("SIGNAL: {:?}", conn.batch_execute("SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = ''"));
     conn.batch_execute(
         "DROP PROCEDURE IF EXISTS refuse;
@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     )?;
     println!("CALL of a procedure that refuses: {:?}", sql_query("CALL refuse()").execute(conn));
 
-    // In UTF-16, the first byte of an English text is 0, so that every text ends before it begins.
+    // In UTF-16, the first byte of an English message is 0, so every message looks like an empty C string.
     conn.batch_execute("SET character_set_results = utf16")?;
     println!("DROP of an unknown table: {:?}", conn.batch_execute("DROP TABLE no_such_table"));
     println!("e^1000: {:?}", diesel::select(exp(1000.0)).get_result::<f64>(conn));

@@ -6,7 +6,7 @@ use diesel::{define_sql_function, prelude::*, sql_types::Double};
 
 define_sql_function! { fn exp(x: Double) -> Double; }
 
-/// A typed query: Diesel prepares it once for each connection.
+/// Runs `SELECT exp(?)`. Diesel prepares this statement once for each connection, and then reuses it.
 fn e_to_the(conn: &mut MysqlConnection, x: f64) -> QueryResult<f64> {
     diesel::select(exp(x)).get_result(conn)
 }
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     let (answers, answer) = mpsc::channel();
     thread::spawn(move || {
-        // The server sends the columns of the result, and then error 1690: out of range.
+        // For 1000, the server sends the result's column definitions, and then error 1690 (value out of range).
         for x in [1.0, 1000.0, 1.0] {
             let _ = answers.send(format!("e^{x}: {:?}", e_to_the(&mut conn, x)));
         }

@@ -1,4 +1,4 @@
-//! One `KILL QUERY` into a batch of statements: sometimes, the client then waits for an answer that never comes.
+//! Interrupts batches of statements with `KILL QUERY`, until the client waits for a response that never comes.
 
 use std::{env, error::Error, process, sync::mpsc, thread, time::Duration};
 

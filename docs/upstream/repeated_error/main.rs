@@ -1,4 +1,4 @@
-//! With libmysqlclient, a cached prepared statement that has failed once returns that error for ever.
+//! With libmysqlclient, a cached prepared statement that has failed once keeps returning that error.
 
 use std::{env, error::Error};
 
@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     conn.batch_execute("CREATE TEMPORARY TABLE orders (id INT PRIMARY KEY)")?;
     for id in [1, 1, 2, 3] {
-        // A typed query: Diesel prepares it once for each connection.
+        // Diesel prepares this statement once for each connection, and then reuses it.
         println!("{id}: {:?}", diesel::insert_into(orders::table).values(orders::id.eq(id)).execute(&mut conn));
     }
     println!("stored: {:?}", orders::table.select(orders::id).load::<i32>(&mut conn)?);

@@ -1,4 +1,4 @@
-//! How many requests an empty transaction of Diesel is, counted by the server.
+//! Counts the requests that the server receives for an empty Diesel transaction.
 
 use std::{env, error::Error};
 
@@ -10,7 +10,7 @@ struct Row {
     value: String,
 }
 
-/// The server's counter of requests of this session. Prepares don't count.
+/// Returns how many requests the server has received in this session. The server does not count prepares.
 fn questions(conn: &mut MysqlConnection) -> QueryResult<i64> {
     let row: Row = sql_query("SHOW SESSION STATUS LIKE 'Questions'").get_result(conn)?;
     Ok(row.value.parse().expect("a number"))
@@ -19,7 +19,7 @@ fn questions(conn: &mut MysqlConnection) -> QueryResult<i64> {
 fn count(conn: &mut MysqlConnection, what: &str, work: fn(&mut MysqlConnection) -> QueryResult<()>) -> QueryResult<()> {
     let before = questions(conn)?;
     work(conn)?;
-    // Without the question itself.
+    // Subtract 1 for the query that reads the counter.
     println!("{what}: {} requests", questions(conn)? - before - 1);
     Ok(())
 }
