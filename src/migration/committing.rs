@@ -39,7 +39,7 @@ impl<C: AnyConnection + MigrationHarness<C::Backend>> Committing<'_, C> {
 
     /// Runs `step`, and retries it after an error if the server is a Galera node. `step` must be safe to repeat.
     ///
-    /// The lock covers only one node, so another node may migrate at the same time. Its DDL then aborts our
+    /// The lock covers only one node, so another node may migrate at the same time. Its DDL can then abort our
     /// transaction.
     fn retry_on_galera<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let mut pauses = pauses();

@@ -7,8 +7,8 @@ use diesel::{migration::MigrationVersion, result::Error::DatabaseError};
 use super::{IDLE_LIMIT, versions};
 use crate::error::NamedLockError;
 
-/// An error from running or reverting migrations. If any migration was started, the error lists those that were
-/// completed.
+/// An error from running or reverting migrations. The variants [`Failed`](Self::Failed) and [`Lost`](Self::Lost) list
+/// the migrations that were completed.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -50,9 +50,11 @@ pub enum MigrationError {
     /// A migration failed, or its session was killed in the middle of it. **A part of it may be in place**: MySQL
     /// commits each `CREATE`, `ALTER` and `DROP` by itself.
     ///
-    /// The next run starts this migration from its beginning, which fails if a statement can't be repeated. So undo or
-    /// finish the applied part by hand. [`MigrationExt`](super::MigrationExt) has
-    /// killed the session, whose state is unknown. Use a new connection.
+    /// The next run starts this migration from its beginning, which fails if a statement can't be repeated. The error's
+    /// message says how to recover.
+    ///
+    /// If you called a method of [`MigrationExt`](super::MigrationExt), it has killed the session, because the
+    /// session's state is unknown. Use a new connection.
     #[error(
         "migration {name} failed to {step} (version {version}; completed before it: {}), and may be partly applied: \
          {} on a new connection; the cause: {source}",

@@ -83,8 +83,8 @@
 //! ```
 //!
 //! To revert or redo the last migration, you only need your own set, and `diesel migration revert` works as usual. To
-//! revert **all** migrations, Diesel must know every applied version. Either copy this crate's SQL into your own set,
-//! or combine both sets into one source:
+//! revert **all** migrations, Diesel must know every applied version. Either copy this crate's SQL into your own set
+//! instead of running this crate's set, or combine both sets into one source:
 //!
 //! ```
 //! # use diesel_migrations::{EmbeddedMigrations, embed_migrations};
@@ -342,7 +342,7 @@ impl<DB: NamedLockBackend, C: NamedLockConnection<DB> + MigrationHarness<DB> + '
 /// recorded, so that the next start runs it again.
 ///
 /// For a longer limit, begin the migration with `SET SESSION wait_timeout = 600`, or call [`run_pending`] under a lock
-/// with that limit. In either case, raise the timeout as well:
+/// with that limit. In either case, also raise the timeout for acquiring the lock well above the new limit:
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -369,7 +369,7 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 /// systems. The lock's [idle limit](NamedLock::idle_limit) is [`IDLE_LIMIT`].
 ///
 /// Set a [`timeout`](NamedLock::timeout) before you acquire the lock. The default of 10 seconds is shorter than the
-/// idle limit, so a waiter would time out before the lock of a vanished host is free.
+/// idle limit, so a waiter may time out before the lock of a vanished host is free.
 ///
 /// ```no_run
 /// # use diesel::MysqlConnection;
