@@ -14,19 +14,20 @@ const LONGEST_PARENT: usize = 70;
 pub(crate) struct Folder {
     path: PathBuf,
     name: String,
-    of_root: bool,
+    is_owned_by_root: bool,
 }
 
 impl Folder {
-    /// Makes an empty folder. Removing it is the business of the [`Keeper`](crate::keeper::Keeper).
+    /// Makes an empty folder. Removing it is the business of the [`Supervisor`](crate::keeper::Keeper).
     pub(crate) fn create() -> io::Result<Folder> {
-        let parent = Some(std::env::temp_dir()).filter(|dir| fits(dir)).unwrap_or_else(|| PathBuf::from("/tmp"));
+        let parent =
+            Some(std::env::temp_dir()).filter(|dir| is_suitable_parent(dir)).unwrap_or_else(|| PathBuf::from("/tmp"));
         let private = Permissions::from_mode(0o700);
         let path = tempfile::Builder::new().prefix("lock-").permissions(private).tempdir_in(parent)?.keep();
         let name = path.to_str().expect("the path is plain").to_owned();
         // Who owns what we make is who we are.
-        let of_root = path.metadata()?.uid() == 0;
-        Ok(Folder { path, name, of_root })
+        let is_owned_by_root = path.metadata()?.uid() == 0;
+        Ok(Folder { path, name, is_owned_by_root })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -39,12 +40,12 @@ impl Folder {
     }
 
     /// Whether we are root: a server refuses to run as root unless told to.
-    pub(crate) fn of_root(&self) -> bool {
-        self.of_root
+    pub(crate) fn is_owned_by_root(&self) -> bool {
+        self.is_owned_by_root
     }
 }
 
-fn fits(parent: &Path) -> bool {
+fn is_suitable_parent(parent: &Path) -> bool {
     parent.is_absolute()
         && parent.to_str().is_some_and(|text| {
             text.len() <= LONGEST_PARENT && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b))
@@ -56,12 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_short_and_plain_parents_fit() {
-        assert!(fits(Path::new("/tmp")));
-        assert!(fits(Path::new("/var/folders/a_b/T-1.x")));
-        assert!(!fits(Path::new("/tmp/with blank")));
-        assert!(!fits(Path::new("/tmp/it's")));
-        assert!(!fits(Path::new("relative")));
-        assert!(!fits(&Path::new("/tmp").join("x".repeat(LONGEST_PARENT))));
+    fn parent_path_must_be_absolute_short_and_free_of_special_characters() {
+        assert!(is_suitable_parent(Path::new("/tmp")));
+        assert!(is_suitable_parent(Path::new("/var/folders/a_b/T-1.x")));
+        assert!(!is_suitable_parent(Path::new("/tmp/with blank")));
+        assert!(!is_suitable_parent(Path::new("/tmp/it's")));
+        assert!(!is_suitable_parent(Path::new("relative")));
+        assert!(!is_suitable_parent(&Path::new("/tmp").join("x".repeat(LONGEST_PARENT))));
     }
 }

@@ -19,17 +19,17 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod commands;
+mod data_cache;
 mod folder;
-mod keeper;
-mod made;
 mod mariadb;
 mod mysql;
 mod port;
 mod product;
 mod programs;
-mod recipe;
 mod server;
 mod shared;
+mod supervisor;
 mod unpacked;
 
 pub use mariadb::galera_library;

@@ -3,19 +3,19 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::commands::{CommandLine, Commands, Config, command_line};
 use crate::product::Product;
 use crate::programs;
-use crate::recipe::{CommandLine, Recipe, Setting, command_line};
 use crate::unpacked::Unpacked;
 
-pub(crate) fn recipe(product: Product, setting: &Setting<'_>) -> io::Result<Recipe> {
+pub(crate) fn commands(product: Product, config: &Config<'_>) -> io::Result<Commands> {
     match product.folder() {
-        Some(name) => unpacked(name, setting),
-        None => installed(setting),
+        Some(name) => unpacked(name, config),
+        None => installed(config),
     }
 }
 
-fn installed(setting: &Setting<'_>) -> io::Result<Recipe> {
+fn installed(config: &Config<'_>) -> io::Result<Commands> {
     let find = |name| {
         let program = programs::find(name).map(|program| vec![program.to_string_lossy().into_owned()]);
         program.ok_or_else(|| {
@@ -23,22 +23,28 @@ fn installed(setting: &Setting<'_>) -> io::Result<Recipe> {
         })
     };
     let install = vec!["--auth-root-authentication-method=normal".into(), "--skip-test-db".into()];
-    let plugins = extra("usr/lib/mysql/plugin").map(|folder| format!("--plugin-dir={}", folder.display()));
+    let plugins = find_in_extras("usr/lib/mysql/plugin").map(|folder| format!("--plugin-dir={}", folder.display()));
 
-    Ok(Recipe {
-        init: command_line([find("mariadb-install-db")?, no_defaults(), install, setting.common(), small()]),
+    Ok(Commands {
+        init: command_line([
+            find("mariadb-install-db")?,
+            no_defaults(),
+            install,
+            config.common_options(),
+            small_redo_log(),
+        ]),
         serve: command_line([
             find("mariadbd")?,
             no_defaults(),
             plugins.into_iter().collect(),
-            setting.common(),
-            setting.serving(),
-            small(),
+            config.common_options(),
+            config.server_options(),
+            small_redo_log(),
         ]),
     })
 }
 
-fn unpacked(name: &str, setting: &Setting<'_>) -> io::Result<Recipe> {
+fn unpacked(name: &str, config: &Config<'_>) -> io::Result<Commands> {
     let no_server =
         || not_found(format!("no MariaDB in target/{name}: run `tests/run --all-servers` once, which fetches it"));
     let root = Unpacked::find(name, None).ok_or_else(no_server)?;
@@ -51,13 +57,13 @@ fn unpacked(name: &str, setting: &Setting<'_>) -> io::Result<Recipe> {
         root.option("plugin-dir", "usr/lib/mysql/plugin"),
     ];
     let mariadbd = root.program("usr/sbin/mariadbd").ok_or_else(no_server)?;
-    let mariadbd = command_line([mariadbd, no_defaults(), options, setting.common(), small()]);
+    let mariadbd = command_line([mariadbd, no_defaults(), options, config.common_options(), small_redo_log()]);
     let shell = ["sh", "-c", include_str!("bootstrap.sh"), "bootstrap"].map(String::from);
-    let folders = vec![root.path(share).to_string_lossy().into_owned(), setting.data()];
+    let folders = vec![root.path(share).to_string_lossy().into_owned(), config.data()];
 
-    Ok(Recipe {
+    Ok(Commands {
         init: command_line([shell.into(), folders, mariadbd.clone()]),
-        serve: command_line([mariadbd, setting.serving()]),
+        serve: command_line([mariadbd, config.server_options()]),
     })
 }
 
@@ -65,7 +71,7 @@ fn no_defaults() -> CommandLine {
     vec!["--no-defaults".into()]
 }
 
-fn small() -> CommandLine {
+fn small_redo_log() -> CommandLine {
     vec!["--innodb-log-file-size=16M".into()]
 }
 
@@ -79,7 +85,7 @@ pub fn galera_library() -> io::Result<PathBuf> {
     let library = "usr/lib/galera/libgalera_smm.so";
     let found = match Product::wanted().folder() {
         Some(name) => Unpacked::find(name, None).map(|root| root.path(library)).filter(|file| file.is_file()),
-        None => extra(library).or_else(|| Some(Path::new("/").join(library)).filter(|file| file.is_file())),
+        None => find_in_extras(library).or_else(|| Some(Path::new("/").join(library)).filter(|file| file.is_file())),
     };
     found.ok_or_else(|| {
         not_found("no Galera here: run `tests/run` once, which fetches it, or install the package galera-4")
@@ -87,7 +93,7 @@ pub fn galera_library() -> io::Result<PathBuf> {
 }
 
 /// A part of the packages that the set-up script unpacked, because `mariadb-server-core` lacks it.
-fn extra(path: &str) -> Option<PathBuf> {
+fn find_in_extras(path: &str) -> Option<PathBuf> {
     programs::target_folders().map(|target| target.join("mariadb-extras").join(path)).find(|path| path.exists())
 }
 

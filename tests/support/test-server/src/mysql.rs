@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::{env, io};
 
+use crate::commands::{CommandLine, Commands, Config, command_line};
 use crate::product::Product;
 use crate::programs;
-use crate::recipe::{CommandLine, Recipe, Setting, command_line};
 use crate::unpacked::Unpacked;
 
-pub(crate) fn recipe(product: Product, setting: &Setting<'_>) -> io::Result<Recipe> {
+pub(crate) fn commands(product: Product, config: &Config<'_>) -> io::Result<Commands> {
     let mysqld = match product.folder() {
         Some(name) => from_conda(name).ok_or("no such MySQL here: run `tests/run --all-servers` once, which fetches it"),
         None => unpacked().or_else(installed).ok_or(
@@ -17,10 +17,10 @@ pub(crate) fn recipe(product: Product, setting: &Setting<'_>) -> io::Result<Reci
         ),
     };
     let mysqld = mysqld.map_err(|text| io::Error::new(io::ErrorKind::NotFound, text))?;
-    let small = || vec!["--loose-innodb-redo-log-capacity=16M".into()];
-    let quiet = vec!["--loose-mysqlx=OFF".into(), "--secure-file-priv=".into()];
+    let small_redo_log = || vec!["--loose-innodb-redo-log-capacity=16M".into()];
+    let server_only = vec!["--loose-mysqlx=OFF".into(), "--secure-file-priv=".into()];
     // Later releases have these settings by default.
-    let modern = match product {
+    let newer_defaults = match product {
         Product::MySql5_7 => vec![
             "--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON".into(),
             "--character-set-server=utf8mb4".into(),
@@ -28,9 +28,21 @@ pub(crate) fn recipe(product: Product, setting: &Setting<'_>) -> io::Result<Reci
         _ => Vec::new(),
     };
 
-    Ok(Recipe {
-        init: command_line([mysqld.clone(), setting.common(), small(), vec!["--initialize-insecure".into()]]),
-        serve: command_line([mysqld, setting.common(), modern, setting.serving(), small(), quiet]),
+    Ok(Commands {
+        init: command_line([
+            mysqld.clone(),
+            config.common_options(),
+            small_redo_log(),
+            vec!["--initialize-insecure".into()],
+        ]),
+        serve: command_line([
+            mysqld,
+            config.common_options(),
+            newer_defaults,
+            config.server_options(),
+            small_redo_log(),
+            server_only,
+        ]),
     })
 }
 

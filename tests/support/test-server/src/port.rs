@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_chosen_once_though_nobody_listens() {
+    fn claimed_port_cannot_be_claimed_again_even_if_nothing_listens() {
         let port = Port::claim().unwrap();
         assert!(is_free(port.number));
         assert!(Port::claim_this(port.number).is_none());

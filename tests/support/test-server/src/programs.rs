@@ -15,9 +15,9 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
 /// Where this build's output may be: the set-up script puts a MySQL server beside it.
 pub(crate) fn target_folders() -> impl Iterator<Item = PathBuf> {
     let program = env::current_exe().unwrap_or_default();
-    let above_it = program.ancestors().skip(1).map(Path::to_owned).collect::<Vec<_>>();
+    let ancestors = program.ancestors().skip(1).map(Path::to_owned).collect::<Vec<_>>();
     // The program of a doc test is in a temporary folder.
-    let told = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
+    let configured = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
-    above_it.into_iter().chain(told).chain([usual])
+    ancestors.into_iter().chain(configured).chain([usual])
 }

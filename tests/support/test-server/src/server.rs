@@ -4,12 +4,12 @@ use std::{fs, io};
 use diesel::prelude::*;
 use diesel::sql_types::Text;
 
+use crate::commands::{Commands, Config};
 use crate::folder::Folder;
-use crate::keeper::Keeper;
 use crate::port::{Port, is_free};
 use crate::product::Product;
-use crate::recipe::{Recipe, Setting};
-use crate::{made, mariadb, mysql};
+use crate::supervisor::Supervisor;
+use crate::{data_cache, mariadb, mysql};
 
 /// A server is up in a second; at load 40, in more than a minute.
 const START_LIMIT: Duration = Duration::from_secs(600);
@@ -35,9 +35,9 @@ pub struct Server {
 struct Private {
     pid: u32,
     /// One for each start, the newest first: it ends the server, before the others are dropped.
-    keepers: Vec<Keeper>,
+    supervisors: Vec<Supervisor>,
     folder: Folder,
-    again: Recipe,
+    restart_commands: Commands,
     /// Also while the server is down.
     _port: Port,
 }
@@ -73,24 +73,24 @@ impl Server {
 
     fn start_at(product: Product, port: Port, options: &[String]) -> io::Result<Server> {
         let folder = Folder::create()?;
-        let setting = Setting { folder: &folder, port: port.number, options };
+        let config = Config { folder: &folder, port: port.number, options };
         let prepared = fs::write(folder.path().join("init.sql"), INIT)
             .and_then(|()| match product.is_mariadb() {
-                false => mysql::recipe(product, &setting),
-                true => mariadb::recipe(product, &setting),
+                false => mysql::commands(product, &config),
+                true => mariadb::commands(product, &config),
             })
-            .map(|recipe| made::once(recipe, &setting))
-            .and_then(|recipe| Ok((Keeper::start(&folder, &recipe)?, recipe.without_init())));
-        let (keeper, again) = prepared.inspect_err(|_| drop(fs::remove_dir_all(folder.path())))?;
+            .map(|commands| data_cache::with_cached_data(commands, &config))
+            .and_then(|commands| Ok((Supervisor::start(&folder, &commands)?, commands.without_init())));
+        let (supervisor, restart_commands) = prepared.inspect_err(|_| drop(fs::remove_dir_all(folder.path())))?;
 
-        let url = with_scheme(&format!("root@localhost/test?unix_socket={}", setting.socket()));
-        let (pid, version) = once_up(product, &url, &keeper, &folder)?;
+        let url = with_scheme(&format!("root@localhost/test?unix_socket={}", config.socket()));
+        let (pid, version) = wait_until_up(product, &url, &supervisor, &folder)?;
         Ok(Server {
             url,
             tcp_url: with_scheme(&format!("root@127.0.0.1:{}/test", port.number)),
             product,
             version,
-            private: Some(Private { pid, keepers: vec![keeper], folder, again, _port: port }),
+            private: Some(Private { pid, supervisors: vec![supervisor], folder, restart_commands, _port: port }),
         })
     }
 
@@ -137,7 +137,7 @@ impl Server {
 
     /// Waits until a private server has ended by itself or by a signal; `false` if it is still alive after this time.
     pub fn ends_within(&self, limit: Duration) -> bool {
-        self.private.as_ref().is_some_and(|private| private.keepers[0].server_ends_within(limit))
+        self.private.as_ref().is_some_and(|private| private.supervisors[0].server_ends_within(limit))
     }
 
     /// Starts a private server that has ended once more, on the data that it left. Its addresses stay the same.
@@ -156,12 +156,12 @@ impl Server {
     /// Like [`start_again`](Self::start_again), with more options from now on.
     pub fn start_again_with(&mut self, options: &[&str]) -> io::Result<()> {
         let private = self.private.as_mut().expect("a private server");
-        private.again.serve.extend(options.iter().map(|&option| option.to_owned()));
+        private.restart_commands.serve.extend(options.iter().map(|&option| option.to_owned()));
         // Of a server that was killed. MySQL takes its process for alive, until the keeper waits for it.
         let _ = fs::remove_file(private.folder.path().join("socket.lock"));
-        let keeper = Keeper::start(&private.folder, &private.again)?;
-        (private.pid, _) = once_up(self.product, &self.url, &keeper, &private.folder)?;
-        private.keepers.insert(0, keeper);
+        let supervisor = Supervisor::start(&private.folder, &private.restart_commands)?;
+        (private.pid, _) = wait_until_up(self.product, &self.url, &supervisor, &private.folder)?;
+        private.supervisors.insert(0, supervisor);
         Ok(())
     }
 }
@@ -172,18 +172,20 @@ pub fn with_scheme(rest: &str) -> String {
 }
 
 /// The server's process id and version.
-fn once_up(product: Product, url: &str, keeper: &Keeper, folder: &Folder) -> io::Result<(u32, String)> {
-    let up = keeper.server_pid().and_then(|pid| Ok((pid, version_once_up(url, keeper)?)));
+fn wait_until_up(product: Product, url: &str, supervisor: &Supervisor, folder: &Folder) -> io::Result<(u32, String)> {
+    let up = supervisor.server_pid().and_then(|pid| Ok((pid, wait_for_version(url, supervisor)?)));
     up.map_err(|error| with_log(product, error, folder))
 }
 
 /// Asks until the server responds or there is no hope that it will.
-fn version_once_up(url: &str, keeper: &Keeper) -> io::Result<String> {
+fn wait_for_version(url: &str, supervisor: &Supervisor) -> io::Result<String> {
     let start = Instant::now();
     loop {
         match version_at(url) {
             Ok(version) => return Ok(version),
-            Err(_) if keeper.server_ends_within(START_POLL) => return Err(io::Error::other("it ended at its start")),
+            Err(_) if supervisor.server_ends_within(START_POLL) => {
+                return Err(io::Error::other("it ended at its start"));
+            }
             Err(error) if start.elapsed() > START_LIMIT => return Err(io::Error::other(error)),
             Err(_) => {}
         }

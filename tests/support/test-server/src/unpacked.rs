@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use crate::commands::CommandLine;
 use crate::programs;
-use crate::recipe::CommandLine;
 
 /// A folder of unpacked packages.
 ///
@@ -24,7 +24,7 @@ impl Unpacked {
     fn at(root: PathBuf) -> Option<Unpacked> {
         let root = root.canonicalize().ok()?;
         let libraries = library_folders(&root);
-        let loader = libraries.iter().find_map(|folder| entry(folder, "ld-linux"))?;
+        let loader = libraries.iter().find_map(|folder| find_entry(folder, "ld-linux"))?;
         let path = env::join_paths(libraries).ok()?.into_string().ok()?;
         Some(Unpacked { root, loader: vec![text(loader), "--library-path".into(), path] })
     }
@@ -55,13 +55,13 @@ fn library_folders(root: &Path) -> Vec<PathBuf> {
     ["usr/lib", "lib", "usr/lib64", "lib64"]
         .iter()
         .map(|folder| root.join(folder))
-        .flat_map(|folder| entry(&folder, "linux-gnu").into_iter().chain([folder]))
+        .flat_map(|folder| find_entry(&folder, "linux-gnu").into_iter().chain([folder]))
         .filter(|folder| folder.is_dir())
         .collect()
 }
 
 /// What in this folder has this in its name.
-fn entry(folder: &Path, part: &str) -> Option<PathBuf> {
+fn find_entry(folder: &Path, part: &str) -> Option<PathBuf> {
     let mut entries = fs::read_dir(folder).ok()?.flatten();
     entries.find(|entry| entry.file_name().to_string_lossy().contains(part)).map(|entry| entry.path())
 }

@@ -13,14 +13,14 @@ use std::{env, fs, panic};
 use diesel::connection::SimpleConnection;
 use diesel::prelude::*;
 use diesel::sql_types::Text;
-use process::{Helper, await_that, is_alive, signal};
+use process::{ServerProgram, is_alive, signal, wait_until};
 use test_server::{Product, Server};
 
 /// Longer than it takes to make a data folder on a busy machine.
-const LIMIT: Duration = Duration::from_secs(600);
+const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// How long a killed server may take to end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const EXIT_LIMIT: Duration = Duration::from_secs(60);
 
 fn start() -> Server {
     Server::start(Product::wanted()).unwrap()
@@ -38,7 +38,7 @@ fn select(url: &str, what: &str) -> String {
 }
 
 #[test]
-fn responds_on_both_addresses() {
+fn server_responds_over_the_unix_socket_and_tcp() {
     let server = start();
     for url in [server.url(), server.tcp_url()] {
         assert_eq!(select(url, "VERSION()"), server.version());
@@ -52,24 +52,27 @@ fn responds_on_both_addresses() {
 }
 
 #[test]
-fn an_option_of_the_caller_wins() {
+fn caller_option_overrides_the_default() {
     let server = Server::start_with(Product::wanted(), &["--max-connections=77".into()]).unwrap();
     assert_eq!(select(server.url(), "CAST(@@max_connections AS CHAR)"), "77");
 }
 
 #[test]
-fn a_server_started_by_another_is_used_and_left_alone() {
+fn external_server_is_usable_and_keeps_running_after_drop() {
     let server = start();
-    let guest = Server::at(server.url()).unwrap();
-    assert_eq!((guest.url(), guest.tcp_url()), (server.url(), server.url()));
-    assert_eq!((guest.product().is_mariadb(), guest.version()), (server.product().is_mariadb(), server.version()));
-    assert_eq!(guest.pid(), None);
-    drop(guest);
+    let external = Server::at(server.url()).unwrap();
+    assert_eq!((external.url(), external.tcp_url()), (server.url(), server.url()));
+    assert_eq!(
+        (external.product().is_mariadb(), external.version()),
+        (server.product().is_mariadb(), server.version())
+    );
+    assert_eq!(external.pid(), None);
+    drop(external);
     assert_eq!(select(server.url(), "DATABASE()"), "test");
 }
 
 #[test]
-fn two_servers_share_nothing() {
+fn two_servers_have_different_addresses_folders_and_uuids() {
     let (one, other) = (start(), start());
     assert_ne!(one.url(), other.url());
     assert_ne!(one.tcp_url(), other.tcp_url());
@@ -82,7 +85,7 @@ fn two_servers_share_nothing() {
 }
 
 #[test]
-fn dropped_it_is_gone_with_its_folder() {
+fn drop_kills_the_server_and_removes_its_folder() {
     let server = start();
     let (pid, folder) = (server.pid().unwrap(), folder_in(server.url()));
     assert!(is_alive(pid));
@@ -92,7 +95,7 @@ fn dropped_it_is_gone_with_its_folder() {
 }
 
 #[test]
-fn a_panic_drops_it() {
+fn panic_kills_the_server_and_removes_its_folder() {
     let server = start();
     let (pid, folder) = (server.pid().unwrap(), folder_in(server.url()));
     let outcome = panic::catch_unwind(move || {
@@ -103,7 +106,7 @@ fn a_panic_drops_it() {
 }
 
 #[test]
-fn a_stopped_server_can_be_dropped() {
+fn drop_kills_a_server_suspended_by_sigstop() {
     let server = start();
     let (pid, folder) = (server.pid().unwrap(), folder_in(server.url()));
     signal("STOP", pid);
@@ -112,12 +115,12 @@ fn a_stopped_server_can_be_dropped() {
 }
 
 #[test]
-fn a_killed_server_is_seen_to_end() {
+fn ends_within_detects_a_killed_server() {
     let server = start();
     let (pid, folder) = (server.pid().unwrap(), folder_in(server.url()));
     assert!(!server.ends_within(Duration::ZERO));
     signal("KILL", pid);
-    assert!(server.ends_within(PATIENCE));
+    assert!(server.ends_within(EXIT_LIMIT));
     assert!(server.ends_within(Duration::ZERO));
     assert!(folder.exists(), "the folder is there as long as the `Server`");
     drop(server);
@@ -125,13 +128,13 @@ fn a_killed_server_is_seen_to_end() {
 }
 
 #[test]
-fn a_killed_server_starts_again_on_its_data_and_is_dropped_as_any() {
+fn killed_server_restarts_with_its_data_and_is_cleaned_up_on_drop() {
     let mut server = start();
     let (url, folder) = (server.url().to_owned(), folder_in(server.url()));
     MysqlConnection::establish(&url).unwrap().batch_execute("CREATE TABLE kept AS SELECT 'kept' AS word").unwrap();
     for _ in 0..2 {
         signal("KILL", server.pid().unwrap());
-        assert!(server.ends_within(PATIENCE));
+        assert!(server.ends_within(EXIT_LIMIT));
         server.start_again().unwrap();
         assert!(!server.ends_within(Duration::ZERO));
         assert_eq!(select(server.url(), "(SELECT word FROM kept)"), "kept");
@@ -145,23 +148,23 @@ fn a_killed_server_starts_again_on_its_data_and_is_dropped_as_any() {
 #[test]
 fn no_server_outlives_the_process_that_started_it() {
     for name in ["KILL", "INT", "TERM", "HUP"] {
-        let mut helper = Helper::start(&[]);
-        let (server, url) = helper.server();
+        let mut program = ServerProgram::start(&[]);
+        let (server, url) = program.server();
         assert!(is_alive(server));
-        helper.signal(name);
-        await_that(PATIENCE, || !is_alive(server));
-        await_that(PATIENCE, || !folder_in(&url).exists());
+        program.signal(name);
+        wait_until(EXIT_LIMIT, || !is_alive(server));
+        wait_until(EXIT_LIMIT, || !folder_in(&url).exists());
     }
 }
 
 #[test]
-fn a_process_killed_while_it_makes_the_data_folder_leaves_nothing() {
+fn process_killed_during_initialization_leaves_no_folder() {
     let parent = tempfile::tempdir().unwrap();
     let first = || fs::read_dir(parent.path()).unwrap().flatten().next().map(|entry| entry.path());
-    let helper = Helper::start(&[("TMPDIR", parent.path().to_str().unwrap())]);
-    await_that(LIMIT, || first().is_some_and(|folder| folder.join("log").exists()));
-    helper.signal("KILL");
-    await_that(LIMIT, || first().is_none());
+    let program = ServerProgram::start(&[("TMPDIR", parent.path().to_str().unwrap())]);
+    wait_until(INIT_LIMIT, || first().is_some_and(|folder| folder.join("log").exists()));
+    program.signal("KILL");
+    wait_until(INIT_LIMIT, || first().is_none());
 }
 
 #[test]
@@ -169,13 +172,13 @@ fn an_unsuitable_temporary_folder_is_not_used() {
     let parent = tempfile::tempdir().unwrap();
     let unsuitable = parent.path().join("a blank, and much too long for a socket".repeat(3));
     fs::create_dir(&unsuitable).unwrap();
-    let mut helper = Helper::start(&[("TMPDIR", unsuitable.to_str().unwrap())]);
-    let (_, url) = helper.server();
+    let mut program = ServerProgram::start(&[("TMPDIR", unsuitable.to_str().unwrap())]);
+    let (_, url) = program.server();
     assert!(folder_in(&url).starts_with("/tmp"));
 }
 
 #[test]
-fn a_server_that_is_not_there_is_an_error() {
+fn unreachable_external_server_is_an_error() {
     // Not a port that was free a moment ago: another test may have it by now.
     let folder = tempfile::tempdir().unwrap();
     let url = format!("mysql://root@localhost/test?unix_socket={}/socket", folder.path().display());
@@ -184,23 +187,23 @@ fn a_server_that_is_not_there_is_an_error() {
 
 #[test]
 fn an_unknown_product_is_refused() {
-    assert!(refusal(&[("TEST_SERVER", "sqlite")]).contains("`mysql-8.0` or `mysql-8.4`"));
+    assert!(startup_error(&[("TEST_SERVER", "sqlite")]).contains("`mysql-8.0` or `mysql-8.4`"));
 }
 
 #[test]
-fn a_data_folder_that_cannot_be_made_is_an_error_with_the_log() {
-    let error = refusal_of_fake("echo 'no room'; exit 1", "exit 0");
+fn failed_initialization_returns_an_error_with_the_log() {
+    let error = startup_error_with_fake_mariadb("echo 'no room'; exit 1", "exit 0");
     assert!(error.contains("data folder can't be made") && error.contains("no room"), "{error}");
 }
 
 #[test]
-fn a_server_that_ends_at_its_start_is_an_error_with_the_log() {
-    let error = refusal_of_fake("exit 0", "echo 'no memory' >&2; exit 1");
+fn server_exit_during_startup_returns_an_error_with_the_log() {
+    let error = startup_error_with_fake_mariadb("exit 0", "echo 'no memory' >&2; exit 1");
     assert!(error.contains("ended at its start") && error.contains("no memory"), "{error}");
 }
 
 /// What is said when MariaDB's two programs do this.
-fn refusal_of_fake(init: &str, serve: &str) -> String {
+fn startup_error_with_fake_mariadb(init: &str, serve: &str) -> String {
     let (programs, parent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (name, body) in [("mariadb-install-db", init), ("mariadbd", serve)] {
         let program = programs.path().join(name);
@@ -208,24 +211,25 @@ fn refusal_of_fake(init: &str, serve: &str) -> String {
         fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
     }
     let path = format!("{}:{}", programs.path().display(), env::var("PATH").unwrap());
-    let error = refusal(&[("TEST_SERVER", "mariadb"), ("PATH", &path), ("TMPDIR", parent.path().to_str().unwrap())]);
+    let error =
+        startup_error(&[("TEST_SERVER", "mariadb"), ("PATH", &path), ("TMPDIR", parent.path().to_str().unwrap())]);
     assert!(fs::read_dir(parent.path()).unwrap().next().is_none(), "its folder is left");
     error
 }
 
-fn refusal(environment: &[(&str, &str)]) -> String {
-    let output = Helper::command(environment).stdin(Stdio::null()).output().unwrap();
+fn startup_error(environment: &[(&str, &str)]) -> String {
+    let output = ServerProgram::command(environment).stdin(Stdio::null()).output().unwrap();
     assert!(!output.status.success());
     String::from_utf8(output.stderr).unwrap()
 }
 
 #[test]
-fn the_group_of_the_process_does_not_hold_the_server() {
+fn sigint_to_the_whole_process_group_leaves_no_server_running() {
     // A Ctrl-C reaches a whole process group; the server must get its SIGKILL and nothing before.
-    let mut command = Helper::command(&[]);
+    let mut command = ServerProgram::command(&[]);
     command.process_group(0);
-    let mut helper = Helper::spawn(command);
-    let (server, _) = helper.server();
-    signal("INT", format!("-{}", helper.pid()));
-    await_that(PATIENCE, || !is_alive(server));
+    let mut program = ServerProgram::spawn(command);
+    let (server, _) = program.server();
+    signal("INT", format!("-{}", program.pid()));
+    wait_until(EXIT_LIMIT, || !is_alive(server));
 }

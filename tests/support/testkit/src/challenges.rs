@@ -37,7 +37,7 @@ impl ChallengeRelay {
             for client in listener.incoming().flatten() {
                 let ends_in_zero = logins.zero_until.load(SeqCst) > logins.count.fetch_add(1, SeqCst);
                 thread::spawn(move || {
-                    let Ok(server) = draw_challenge(&client, upstream, ends_in_zero) else { return };
+                    let Ok(server) = connect_until_challenge_matches(&client, upstream, ends_in_zero) else { return };
                     thread::scope(|scope| {
                         scope.spawn(|| pump(&server, &client));
                         pump(&client, &server);
@@ -64,7 +64,11 @@ impl ChallengeRelay {
 }
 
 /// Repeats the client's first packet on new connections, and returns the first one whose challenge fits.
-fn draw_challenge(mut client: &TcpStream, upstream: SocketAddr, ends_in_zero: bool) -> io::Result<TcpStream> {
+fn connect_until_challenge_matches(
+    mut client: &TcpStream,
+    upstream: SocketAddr,
+    ends_in_zero: bool,
+) -> io::Result<TcpStream> {
     let mut server = TcpStream::connect(upstream)?;
     client.write_all(&read_packet(&mut server)?)?;
     let first = read_packet(&mut client)?;

@@ -12,7 +12,7 @@ const ARGUMENTS: &str = "TESTKIT_CHILD_ARGUMENTS";
 const SEPARATOR: char = '\u{1f}';
 
 /// Tells what a child says from what its test harness prints.
-const SAYS: &str = "child: ";
+const MESSAGE_PREFIX: &str = "child: ";
 
 pub struct Child {
     process: std::process::Child,
@@ -42,8 +42,8 @@ impl Child {
         loop {
             line.clear();
             assert_ne!(self.output.read_line(&mut line).expect("its output"), 0, "the process has ended");
-            if let Some((_, said)) = line.split_once(SAYS) {
-                return said.trim_end().to_owned();
+            if let Some((_, message)) = line.split_once(MESSAGE_PREFIX) {
+                return message.trim_end().to_owned();
             }
         }
     }
@@ -85,7 +85,7 @@ pub fn arguments() -> Option<Vec<String>> {
 
 /// In a child: says something to its parent.
 pub fn say(what: impl std::fmt::Display) {
-    println!("{SAYS}{what}");
+    println!("{MESSAGE_PREFIX}{what}");
     std::io::stdout().flush().expect("its output");
 }
 

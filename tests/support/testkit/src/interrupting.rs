@@ -45,7 +45,7 @@ struct Shared {
     /// Only commands whose SQL contains this.
     sql: Mutex<String>,
     effect: Mutex<Effect>,
-    left: Mutex<u32>,
+    remaining: Mutex<u32>,
     interrupted: AtomicU32,
 }
 
@@ -119,16 +119,16 @@ impl InterruptingProxy {
 
     /// Interrupts no more commands, and keeps the count.
     pub(crate) fn stop(&self) {
-        *lock(&self.shared.left) = 0;
+        *lock(&self.shared.remaining) = 0;
     }
 
     fn start(&self, times: u32, sql: &str, effect: Effect) {
         // It is held throughout, so that no command meets a mix of old and new settings.
-        let mut left = lock(&self.shared.left);
+        let mut remaining = lock(&self.shared.remaining);
         sql.clone_into(&mut lock(&self.shared.sql));
         *lock(&self.shared.effect) = effect;
         self.shared.interrupted.store(0, Ordering::SeqCst);
-        *left = times;
+        *remaining = times;
     }
 
     /// How many of them were interrupted.
@@ -142,10 +142,10 @@ impl Shared {
     fn forward(self: &Arc<Self>, client: TcpStream, server: TcpStream) {
         let (statements, shared) = (Arc::new(Statements::default()), Arc::clone(self));
         let (from_server, to_client) = (server.try_clone().expect("a socket"), client.try_clone().expect("a socket"));
-        let responded = Arc::clone(&statements);
+        let for_responses = Arc::clone(&statements);
         thread::spawn(move || {
-            let Ok(capabilities) = greet(&mut &server, &mut &client) else { return };
-            thread::spawn(move || pump_responses(from_server, to_client, &responded));
+            let Ok(capabilities) = forward_greeting(&mut &server, &mut &client) else { return };
+            thread::spawn(move || pump_responses(from_server, to_client, &for_responses));
             let _ = shared.pump_commands(client, server, capabilities, &statements);
         });
     }
@@ -163,13 +163,13 @@ impl Shared {
         loop {
             let packet = read_packet(&mut client)?;
             let (sequence, payload) = (packet[3], &packet[4..]);
-            if sequence == 1 && payload.len() > 4 && id(payload) & QUERY_ATTRIBUTES & capabilities != 0 {
+            if sequence == 1 && payload.len() > 4 && read_u32(payload) & QUERY_ATTRIBUTES & capabilities != 0 {
                 attributes = &[0, 1];
             }
             // A command begins at sequence 0; before that, the handshake.
             let sql = match payload.first() {
                 Some(&(QUERY | PREPARE)) if sequence == 0 => Some(String::from_utf8_lossy(&payload[1..]).into_owned()),
-                Some(&EXECUTE) if sequence == 0 => lock(&statements.prepared).get(&id(&payload[1..])).cloned(),
+                Some(&EXECUTE) if sequence == 0 => lock(&statements.prepared).get(&read_u32(&payload[1..])).cloned(),
                 _ => None,
             };
             let is_prepare = payload.first() == Some(&PREPARE) && sequence == 0;
@@ -182,12 +182,12 @@ impl Shared {
                     continue;
                 }
                 if effect == Effect::FailsAfterwards {
-                    statements.swallows.store(true, Ordering::SeqCst);
+                    statements.discards_responses.store(true, Ordering::SeqCst);
                     server.write_all(&packet)?;
                 }
-                let instead = if effect == Effect::FindsNoRow { "DO 0" } else { INTERRUPTED };
-                let length = u8::try_from(1 + attributes.len() + instead.len()).expect("a short packet");
-                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, instead.as_bytes()].concat())?;
+                let replacement = if effect == Effect::FindsNoRow { "DO 0" } else { INTERRUPTED };
+                let length = u8::try_from(1 + attributes.len() + replacement.len()).expect("a short packet");
+                server.write_all(&[&[length, 0, 0, 0, QUERY], attributes, replacement.as_bytes()].concat())?;
                 continue;
             }
             if is_prepare {
@@ -198,12 +198,12 @@ impl Shared {
     }
 
     fn effect_on(&self, sql: &str, is_prepare: bool) -> Option<Effect> {
-        let mut left = lock(&self.left);
+        let mut remaining = lock(&self.remaining);
         let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
             && sql.contains(lock(&self.sql).as_str())
-            && *left > 0;
+            && *remaining > 0;
         if interrupts {
-            *left -= 1;
+            *remaining -= 1;
             self.interrupted.fetch_add(1, Ordering::SeqCst);
         }
         interrupts.then(|| *lock(&self.effect))
@@ -217,19 +217,19 @@ struct Statements {
     preparing: Mutex<Option<String>>,
     prepared: Mutex<HashMap<u32, String>>,
     /// The response to the command that was interrupted after it took effect, up to that to the interruption.
-    swallows: AtomicBool,
+    discards_responses: AtomicBool,
 }
 
 fn pump_responses(mut server: TcpStream, mut client: TcpStream, statements: &Statements) {
     while let Ok(packet) = read_packet(&mut server) {
-        if statements.swallows.load(Ordering::SeqCst) {
+        if statements.discards_responses.load(Ordering::SeqCst) {
             if packet.get(4) != Some(&ERROR) {
                 continue;
             }
-            statements.swallows.store(false, Ordering::SeqCst);
+            statements.discards_responses.store(false, Ordering::SeqCst);
         }
         if let (Some(sql), Some(0)) = (lock(&statements.preparing).take(), packet.get(4)) {
-            lock(&statements.prepared).insert(id(&packet[5..]), sql);
+            lock(&statements.prepared).insert(read_u32(&packet[5..]), sql);
         }
         if client.write_all(&packet).is_err() {
             break;
@@ -240,7 +240,7 @@ fn pump_responses(mut server: TcpStream, mut client: TcpStream, statements: &Sta
 
 /// Forwards the server's greeting, and returns what it is capable of (MySQL source documentation,
 /// "Protocol::HandshakeV10").
-fn greet(server: &mut impl Read, client: &mut impl Write) -> io::Result<u32> {
+fn forward_greeting(server: &mut impl Read, client: &mut impl Write) -> io::Result<u32> {
     let packet = read_packet(server)?;
     client.write_all(&packet)?;
     // Behind the version's NUL: id, data, filler, the lower half; character set, status, the upper half.
@@ -259,7 +259,7 @@ pub(crate) fn read_packet(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-fn id(bytes: &[u8]) -> u32 {
+fn read_u32(bytes: &[u8]) -> u32 {
     u32::from_le_bytes(bytes[..4].try_into().expect("four bytes"))
 }
 

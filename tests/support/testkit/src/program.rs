@@ -89,7 +89,7 @@ impl Drop for Program {
 /// What was written so far.
 pub struct Output {
     text: Arc<Mutex<String>>,
-    reads: JoinHandle<()>,
+    reader: JoinHandle<()>,
 }
 
 impl Output {
@@ -97,18 +97,18 @@ impl Output {
     fn of(mut source: impl Read + Send + 'static) -> Self {
         let text = Arc::new(Mutex::new(String::new()));
         let read = Arc::clone(&text);
-        let reads = thread::spawn(move || {
+        let reader = thread::spawn(move || {
             let mut buffer = [0; 1024];
             // A terminal ends in an error.
             while let Ok(count @ 1..) = source.read(&mut buffer) {
                 *read.lock().expect("no panic") += &String::from_utf8_lossy(&buffer[..count]);
             }
         });
-        Self { text, reads }
+        Self { text, reader }
     }
 
     fn has_ended(&self) -> bool {
-        self.reads.is_finished()
+        self.reader.is_finished()
     }
 
     #[track_caller]

@@ -26,18 +26,18 @@ pub struct Proxy {
 
 struct Shared {
     upstream: Mutex<SocketAddr>,
-    wires: Mutex<Vec<Arc<Wire>>>,
-    over: AtomicBool,
+    links: Mutex<Vec<Arc<Link>>>,
+    is_dropped: AtomicBool,
     latency: Duration,
 }
 
 /// One connection through the proxy. Both sockets are closed when both of its pumps have ended.
-struct Wire {
+struct Link {
     client: TcpStream,
     server: TcpStream,
     mode: Mutex<Mode>,
     /// While it is silent, a request or a response did not get through.
-    withholds: AtomicBool,
+    has_withheld: AtomicBool,
     latency: Duration,
 }
 
@@ -58,12 +58,12 @@ impl Proxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let upstream = Mutex::new(address(server));
-        let shared = Arc::new(Shared { upstream, wires: Mutex::default(), over: false.into(), latency });
+        let shared = Arc::new(Shared { upstream, links: Mutex::default(), is_dropped: false.into(), latency });
         let url = server.tcp_url().replace(&address(server).to_string(), &format!("127.0.0.1:{port}"));
         let accepting = Arc::clone(&shared);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                if accepting.over.load(Ordering::Relaxed) {
+                if accepting.is_dropped.load(Ordering::Relaxed) {
                     return;
                 }
                 accepting.connect(client);
@@ -84,34 +84,34 @@ impl Proxy {
 
     /// From now on nothing gets through, and nobody is told.
     pub fn partition(&self) {
-        self.each(|wire| {
+        self.each(|link| {
             // What an earlier partition has withheld must not end a wait for this one.
-            wire.withholds.store(false, Ordering::Relaxed);
-            wire.set(Mode::Silent);
+            link.has_withheld.store(false, Ordering::Relaxed);
+            link.set(Mode::Silent);
         });
     }
 
     /// What was withheld gets through.
     pub fn resume(&self) {
-        self.each(|wire| wire.set(Mode::Forward));
+        self.each(|link| link.set(Mode::Forward));
     }
 
     /// Until a request, or the response to one that was in flight, does not get through.
     pub fn until_withheld(&self) {
         wait_until("something to be withheld", || {
-            lock(&self.shared.wires).iter().any(|wire| wire.withholds.load(Ordering::Relaxed))
+            lock(&self.shared.links).iter().any(|link| link.has_withheld.load(Ordering::Relaxed))
         });
     }
 
     /// Both ends see an orderly close.
     pub fn close(&self) {
-        self.end(Wire::shut_down);
+        self.end(Link::shut_down);
     }
 
     /// Both ends see a reset.
     pub fn reset(&self) {
-        self.end(|wire| {
-            for end in [&wire.client, &wire.server] {
+        self.end(|link| {
+            for end in [&link.client, &link.server] {
                 SockRef::from(end).set_linger(Some(Duration::ZERO)).expect("SO_LINGER");
             }
         });
@@ -119,29 +119,29 @@ impl Proxy {
 
     /// The client sees a close; the server hears nothing, ever, as of a host that lost its power.
     pub fn close_the_clients_end_only(&self) {
-        self.each(|wire| {
-            wire.set(Mode::Silent);
-            let _ = wire.client.shutdown(Shutdown::Both);
+        self.each(|link| {
+            link.set(Mode::Silent);
+            let _ = link.client.shutdown(Shutdown::Both);
         });
     }
 
-    fn end(&self, how: impl Fn(&Wire)) {
-        self.each(|wire| {
-            how(wire);
-            wire.set(Mode::Ended);
+    fn end(&self, how: impl Fn(&Link)) {
+        self.each(|link| {
+            how(link);
+            link.set(Mode::Ended);
         });
         // The pumps drop theirs.
-        lock(&self.shared.wires).clear();
+        lock(&self.shared.links).clear();
     }
 
-    fn each(&self, what: impl Fn(&Wire)) {
-        lock(&self.shared.wires).iter().for_each(|wire| what(wire));
+    fn each(&self, what: impl Fn(&Link)) {
+        lock(&self.shared.links).iter().for_each(|link| what(link));
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::Relaxed);
+        self.shared.is_dropped.store(true, Ordering::Relaxed);
         self.close();
         // Wakes the one who accepts.
         let port = self.url.rsplit([':', '/']).nth(1).and_then(|port| port.parse().ok()).unwrap_or(0);
@@ -158,16 +158,16 @@ impl Shared {
             end.set_nodelay(true).expect("TCP_NODELAY");
             end.set_read_timeout(Some(POLL)).expect("SO_RCVTIMEO");
         }
-        let (mode, withholds) = (Mutex::new(Mode::Forward), AtomicBool::new(false));
-        let wire = Arc::new(Wire { client, server, mode, withholds, latency: self.latency });
-        lock(&self.wires).push(Arc::clone(&wire));
-        let back = Arc::clone(&wire);
-        thread::spawn(move || wire.pump(&wire.client, &wire.server));
+        let (mode, has_withheld) = (Mutex::new(Mode::Forward), AtomicBool::new(false));
+        let link = Arc::new(Link { client, server, mode, has_withheld, latency: self.latency });
+        lock(&self.links).push(Arc::clone(&link));
+        let back = Arc::clone(&link);
+        thread::spawn(move || link.pump(&link.client, &link.server));
         thread::spawn(move || back.pump(&back.server, &back.client));
     }
 }
 
-impl Wire {
+impl Link {
     fn set(&self, mode: Mode) {
         *lock(&self.mode) = mode;
     }
@@ -199,7 +199,7 @@ impl Wire {
                 (Mode::Ended, _) => return,
                 (_, None) => {}
                 (Mode::Silent, Some(_)) => {
-                    self.withholds.store(true, Ordering::Relaxed);
+                    self.has_withheld.store(true, Ordering::Relaxed);
                     drop(mode);
                     thread::sleep(POLL);
                 }

@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// A process that holds a server; killed on drop.
-pub struct Helper(Child);
+pub struct ServerProgram(Child);
 
-impl Helper {
+impl ServerProgram {
     pub fn command(environment: &[(&str, &str)]) -> Command {
         // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
         let mut command = Command::new("env");
@@ -17,12 +17,12 @@ impl Helper {
         command
     }
 
-    pub fn start(environment: &[(&str, &str)]) -> Helper {
-        Helper::spawn(Helper::command(environment))
+    pub fn start(environment: &[(&str, &str)]) -> ServerProgram {
+        ServerProgram::spawn(ServerProgram::command(environment))
     }
 
-    pub fn spawn(mut command: Command) -> Helper {
-        Helper(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
+    pub fn spawn(mut command: Command) -> ServerProgram {
+        ServerProgram(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     }
 
     pub fn pid(&self) -> u32 {
@@ -42,7 +42,7 @@ impl Helper {
     }
 }
 
-impl Drop for Helper {
+impl Drop for ServerProgram {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -65,7 +65,7 @@ fn kill(name: &str, to: impl Display) -> bool {
 
 /// Looks often until this is so; panics when it isn't by then.
 #[track_caller]
-pub fn await_that(limit: Duration, condition: impl Fn() -> bool) {
+pub fn wait_until(limit: Duration, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < limit, "not so after {limit:?}");

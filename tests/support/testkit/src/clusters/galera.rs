@@ -49,14 +49,14 @@ impl Cluster {
     pub fn isolate_the_first(&self) {
         let [first, others @ ..] = &self.nodes;
         others.iter().for_each(stop);
-        wait_for_loss(first);
+        wait_until_non_primary(first);
     }
 
     /// The node and the others hear nothing of each other any more, and both sides have noticed it. Clients reach all
     /// of them.
     pub fn partition(&self, node: usize) {
         connect_to(&self.nodes[node]).batch_execute("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
-        wait_for_loss(&self.nodes[node]);
+        wait_until_non_primary(&self.nodes[node]);
         for (_, other) in self.nodes.iter().enumerate().filter(|(other, _)| *other != node) {
             let mut conn = connect_to(other);
             wait_until("two nodes to be left", || status(&mut conn, "wsrep_cluster_size") == "2");
@@ -70,7 +70,7 @@ impl Cluster {
     }
 }
 
-fn wait_for_loss(node: &Server) {
+fn wait_until_non_primary(node: &Server) {
     let mut conn = connect_to(node);
     wait_until("the majority to be lost", || status(&mut conn, "wsrep_cluster_status") == "non-Primary");
 }
@@ -118,14 +118,14 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
 
 /// Where a server looks for the state transfer's script, besides its own messages.
 fn basedir() -> TempDir {
-    let of_shared_server = |folder: &str| -> String {
+    let shared_server_variable = |folder: &str| -> String {
         diesel::select(diesel::dsl::sql::<Text>(folder)).get_result(&mut connect()).expect("its name")
     };
     // A cluster in a `static` is never dropped. What is in this folder is gone with the server.
-    let basedir = tempfile::tempdir_in(of_shared_server("@@tmpdir")).expect("a folder");
+    let basedir = tempfile::tempdir_in(shared_server_variable("@@tmpdir")).expect("a folder");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/clusters/wsrep_sst_copy");
     fs::create_dir(basedir.path().join("bin")).unwrap();
     symlink(script, basedir.path().join("bin/wsrep_sst_copy")).unwrap();
-    symlink(Path::new(&of_shared_server("@@basedir")).join("share"), basedir.path().join("share")).unwrap();
+    symlink(Path::new(&shared_server_variable("@@basedir")).join("share"), basedir.path().join("share")).unwrap();
     basedir
 }

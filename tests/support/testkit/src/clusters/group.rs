@@ -16,8 +16,8 @@ pub enum Mode {
 pub fn start_group<const N: usize>(mode: Mode) -> [Server; N] {
     let ports = [(); N].map(|()| low_port());
     let servers: [Server; N] = side_by_side(|number| start_member(mode, number, &ports));
-    for (before, server) in servers.iter().enumerate() {
-        let join = match before {
+    for (index, server) in servers.iter().enumerate() {
+        let join = match index {
             0 => {
                 "SET GLOBAL group_replication_bootstrap_group = ON; START GROUP_REPLICATION; \
                  SET GLOBAL group_replication_bootstrap_group = OFF"
@@ -31,9 +31,7 @@ pub fn start_group<const N: usize>(mode: Mode) -> [Server; N] {
         let online = "SELECT COUNT(*) AS number FROM performance_schema.replication_group_members \
                       WHERE MEMBER_STATE = 'ONLINE'";
         let mut conn = connect_to(server);
-        wait_at_most(LONG_PATIENCE, "the member to be on line", || {
-            number(&mut conn, online) == Some(before as i64 + 1)
-        });
+        wait_at_most(LONG_PATIENCE, "the member to be on line", || number(&mut conn, online) == Some(index as i64 + 1));
     }
     servers
 }

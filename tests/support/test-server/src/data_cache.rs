@@ -4,41 +4,46 @@ use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
+use crate::commands::{CommandLine, Commands, Config, command_line};
 use crate::programs;
-use crate::recipe::{CommandLine, Recipe, Setting, command_line};
 
 /// The recipe, with a data folder that is made once for all servers of this build and copied from then on.
-pub(crate) fn once(recipe: Recipe, setting: &Setting<'_>) -> Recipe {
+pub(crate) fn with_cached_data(commands: Commands, config: &Config<'_>) -> Commands {
     // Cargo has this file in a target folder.
     let Some(target) = programs::target_folders().find(|folder| folder.join(".rustc_info.json").is_file()) else {
-        return recipe;
+        return commands;
     };
     let folder = target.join("data-folders");
-    let kept = folder.join(format!("{:016x}", key(&recipe, setting)));
-    match (fs::create_dir_all(&folder), kept.to_str()) {
-        (Ok(()), Some(kept)) => Recipe { init: filling(kept, &setting.data(), recipe.init), ..recipe },
-        _ => recipe,
+    let cached = folder.join(format!("{:016x}", cache_key(&commands, config)));
+    match (fs::create_dir_all(&folder), cached.to_str()) {
+        (Ok(()), Some(cached)) => {
+            Commands { init: cached_init_command(cached, &config.data(), commands.init), ..commands }
+        }
+        _ => commands,
     }
 }
 
 /// The same for what makes the same: the command, and the files that both commands name, which an upgrade replaces.
-fn key(recipe: &Recipe, setting: &Setting<'_>) -> u64 {
-    let mut key = DefaultHasher::new();
-    for word in &recipe.init {
-        word.replace(setting.folder.name(), "").hash(&mut key);
+fn cache_key(commands: &Commands, config: &Config<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for word in &commands.init {
+        word.replace(config.folder.name(), "").hash(&mut hasher);
     }
-    for word in recipe.init.iter().chain(&recipe.serve) {
+    for word in commands.init.iter().chain(&commands.serve) {
         if let Ok(file) = Path::new(word).metadata()
             && file.is_file()
         {
-            (word, file.len(), file.modified().ok()).hash(&mut key);
+            (word, file.len(), file.modified().ok()).hash(&mut hasher);
         }
     }
-    key.finish()
+    hasher.finish()
 }
 
-fn filling(kept: &str, data: &str, init: CommandLine) -> CommandLine {
-    command_line([["sh", "-c", include_str!("made.sh"), "made", kept, data].map(String::from).into(), init])
+fn cached_init_command(cached: &str, data: &str, init: CommandLine) -> CommandLine {
+    command_line([
+        ["sh", "-c", include_str!("data_cache.sh"), "data_cache", cached, data].map(String::from).into(),
+        init,
+    ])
 }
 
 #[cfg(test)]
@@ -62,10 +67,10 @@ mod tests {
         }
 
         /// Whether the folder `data` could be filled by this script, which gets its path as `$0`.
-        fn fills(&self, data: &str, init: &str) -> bool {
+        fn run_init(&self, data: &str, init: &str) -> bool {
             let data = self.path(data).to_str().unwrap().to_owned();
             let init = ["sh", "-c", init, &data].map(String::from).into();
-            let words = filling(self.path("kept").to_str().unwrap(), &data, init);
+            let words = cached_init_command(self.path("kept").to_str().unwrap(), &data, init);
             Command::new(&words[0]).args(&words[1..]).status().unwrap().success()
         }
 
@@ -80,28 +85,28 @@ mod tests {
     const INIT: &str = r#"mkdir "$0" && touch "$0/auto.cnf" "$0/ibdata1""#;
 
     #[test]
-    fn a_folder_is_made_once_and_copied_without_the_servers_name() {
+    fn data_folder_is_initialized_once_and_then_copied_without_the_server_uuid() {
         let fixture = Fixture::new();
-        assert!(fixture.fills("first", INIT));
-        assert!(fixture.fills("second", "exit 1"));
+        assert!(fixture.run_init("first", INIT));
+        assert!(fixture.run_init("second", "exit 1"));
         assert_eq!(fixture.entries("first"), ["auto.cnf", "ibdata1"]);
         assert_eq!(fixture.entries("second"), ["ibdata1"]);
         assert_eq!(fixture.entries(""), ["first", "kept", "second"], "nothing else stays");
     }
 
     #[test]
-    fn a_folder_that_cannot_be_made_is_not_kept() {
+    fn failed_initialization_is_not_cached() {
         let fixture = Fixture::new();
-        assert!(!fixture.fills("first", r#"mkdir "$0"; exit 1"#));
-        assert!(fixture.fills("second", INIT));
+        assert!(!fixture.run_init("first", r#"mkdir "$0"; exit 1"#));
+        assert!(fixture.run_init("second", INIT));
         assert_eq!(fixture.entries("second"), ["auto.cnf", "ibdata1"]);
     }
 
     #[test]
-    fn a_copy_that_cannot_be_kept_is_no_failure() {
+    fn initialization_succeeds_if_the_cache_cannot_be_written() {
         let fixture = Fixture::new();
         fs::write(fixture.path("kept"), "in the way").unwrap();
-        assert!(fixture.fills("first", INIT));
+        assert!(fixture.run_init("first", INIT));
         assert_eq!(fixture.entries(""), ["first", "kept"]);
     }
 }

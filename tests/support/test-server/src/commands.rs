@@ -6,27 +6,27 @@ use crate::folder::Folder;
 pub(crate) type CommandLine = Vec<String>;
 
 /// Two commands: the first fills the data folder and ends, the second is the server.
-pub(crate) struct Recipe {
+pub(crate) struct Commands {
     pub(crate) init: CommandLine,
     pub(crate) serve: CommandLine,
 }
 
-impl Recipe {
+impl Commands {
     /// For a data folder that is filled already.
-    pub(crate) fn without_init(self) -> Recipe {
-        Recipe { init: vec!["true".into()], ..self }
+    pub(crate) fn without_init(self) -> Commands {
+        Commands { init: vec!["true".into()], ..self }
     }
 }
 
 /// What is the same for every product.
-pub(crate) struct Setting<'a> {
+pub(crate) struct Config<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) port: u16,
     /// What the caller wants besides.
     pub(crate) options: &'a [String],
 }
 
-impl Setting<'_> {
+impl Config<'_> {
     /// The socket's path.
     pub(crate) fn socket(&self) -> String {
         format!("{}/socket", self.folder.name())
@@ -38,7 +38,7 @@ impl Setting<'_> {
     }
 
     /// What both commands are told. A test server may lose its data in a crash, so it never waits for a disk.
-    pub(crate) fn common(&self) -> CommandLine {
+    pub(crate) fn common_options(&self) -> CommandLine {
         let folder = self.folder.name();
         let mut options = vec![
             format!("--datadir={}", self.data()),
@@ -51,14 +51,14 @@ impl Setting<'_> {
             // Linux has a limit for all servers together (`fs.aio-max-nr`), and some dozens reach it.
             "--loose-innodb-use-native-aio=OFF".into(),
         ];
-        if self.folder.of_root() {
+        if self.folder.is_owned_by_root() {
             options.push("--user=root".into());
         }
         options
     }
 
     /// What the server is told besides. Of an option given twice, a server takes the last.
-    pub(crate) fn serving(&self) -> CommandLine {
+    pub(crate) fn server_options(&self) -> CommandLine {
         let folder = self.folder.name();
         let mut options = vec![
             format!("--socket={folder}/socket"),

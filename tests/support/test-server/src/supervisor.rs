@@ -8,8 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
+use crate::commands::Commands;
 use crate::folder::Folder;
-use crate::recipe::Recipe;
 
 /// Making a data folder takes seconds; at load 50, more than two minutes.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
@@ -19,19 +19,19 @@ const INIT_LIMIT: Duration = Duration::from_secs(600);
 /// It is no thread or `Drop` of this process, because those don't run after `kill -9`. It waits for the end of a pipe
 /// whose other end we hold, then kills the server and removes the folder. It has a process group of its own, so that a
 /// Ctrl-C meant for us doesn't reach it or the server.
-pub(crate) struct Keeper {
+pub(crate) struct Supervisor {
     process: Child,
     server: Mutex<Receiver<u32>>,
 }
 
-impl Keeper {
+impl Supervisor {
     /// Starts the keeper, which is the owner of the folder from here on.
-    pub(crate) fn start(folder: &Folder, recipe: &Recipe) -> io::Result<Keeper> {
+    pub(crate) fn start(folder: &Folder, commands: &Commands) -> io::Result<Supervisor> {
         let mut process = Command::new("/bin/sh")
-            .args(["-c", include_str!("keeper.sh"), "keeper"])
+            .args(["-c", include_str!("supervisor.sh"), "supervisor"])
             .env("FOLDER", folder.name())
-            .env("INIT", quoted(&recipe.init))
-            .env("SERVE", quoted(&recipe.serve))
+            .env("INIT", quoted(&commands.init))
+            .env("SERVE", quoted(&commands.serve))
             .current_dir("/")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -51,12 +51,12 @@ impl Keeper {
             let _ = output.read_to_end(&mut Vec::new());
             drop(sender);
         });
-        Ok(Keeper { process, server: Mutex::new(server) })
+        Ok(Supervisor { process, server: Mutex::new(server) })
     }
 
     /// Waits until the data folder is made, and gives the server's process id.
     pub(crate) fn server_pid(&self) -> io::Result<u32> {
-        self.next_word_within(INIT_LIMIT).map_err(|error| match error {
+        self.next_event_within(INIT_LIMIT).map_err(|error| match error {
             RecvTimeoutError::Timeout => io::Error::other("making the data folder takes too long"),
             RecvTimeoutError::Disconnected => io::Error::other("the data folder can't be made"),
         })
@@ -64,16 +64,16 @@ impl Keeper {
 
     /// Whether the server ends within this time.
     pub(crate) fn server_ends_within(&self, limit: Duration) -> bool {
-        self.next_word_within(limit) == Err(RecvTimeoutError::Disconnected)
+        self.next_event_within(limit) == Err(RecvTimeoutError::Disconnected)
     }
 
     /// The keeper's next word: first the server's process id, then that the server has ended.
-    fn next_word_within(&self, limit: Duration) -> Result<u32, RecvTimeoutError> {
+    fn next_event_within(&self, limit: Duration) -> Result<u32, RecvTimeoutError> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(limit)
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         // `wait` closes the pipe first.
         let _ = self.process.wait();
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shell_reads_back_what_was_quoted() {
+    fn quoted_arguments_pass_through_the_shell_unchanged() {
         let words = ["printf", "<%s>", "it's", "a b", "$HOME `x` \"y\" \\", "", "ä*"].map(String::from);
         let output = Command::new("sh").args(["-c", &quoted(&words)]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), "<it's><a b><$HOME `x` \"y\" \\><><ä*>");
