@@ -1,11 +1,14 @@
 # shellcheck shell=bash
-# The checks of tests/run beside its suites. To be sourced. A tool that is unavailable is reported at the end. That
-# fails the run only if the tool guards a promise: the oldest Rust, and cargo-semver-checks.
+# The checks that tests/run performs in addition to the test suites. tests/run sources this file.
+#
+# A tool that is unavailable is reported at the end. The run fails because of it only if the tool verifies a promise to
+# users, as the oldest Rust and cargo-semver-checks do.
 
 # The last release, with which this code must be compatible.
 baseline=5438acc
 
-# Runs a command under a title. A failure is kept for the end, so that the other checks still run.
+# Runs the command in the remaining arguments under the title $1. A failure is recorded for the final report, so that
+# the other checks still run.
 step() {
     local title=$1 log=$logs/${1//[^a-zA-Z0-9.]/-}.log
     say "$title"
@@ -14,9 +17,9 @@ step() {
 
 check() {
     local server workspace=(--workspace)
-    # What these draw in takes minutes to build.
+    # The dependencies of these packages take minutes to build, so only --all-checks and --ci include them.
     [ -n "$all_checks$ci" ] || workspace+=(--exclude={async-only,'*-model'})
-    # The suites that already run keep their priority.
+    # Run the checks at a lower priority. The suites that are already running keep their normal priority.
     renice -n 10 $$ >/dev/null
     step "the names in suites.sh" names_select_tests
     step "formatting" cargo fmt --all --check
@@ -34,13 +37,15 @@ check() {
     if need_tool typos; then step "spelling" typos; else untested "spelling: typos can't be installed"; fi
 }
 
-# What servers do, and the client library with them, once more with that of MariaDB 11.8.
+# Runs the `facts` tests, which record how servers and client libraries behave, on the server $1 with the client library
+# of MariaDB 11.8.
 facts_with_newer_client_on() {
     local title="facts of $1 with the client library of MariaDB 11.8" runner facts
     if [[ $(has_client_library) == libmariadb* ]] && runner=$(with_client_library_of mariadb-11.8); then
         runner=[$(sed 's/.*/"&"/' <<<"$runner" | paste -sd,)]
         facts=(env "TEST_SERVER=$1" cargo test --config "target.'cfg(all())'.runner = $runner" --test behaviour --all-features -- facts::)
-        # Programs of a system whose C library is newer don't run with this one.
+        # This setup uses the C library that was unpacked with MariaDB 11.8. Programs built against a newer C library
+        # can't run with it, so first check that the test program starts.
         if "${facts[@]}" --list >/dev/null 2>&1; then
             step "$title" "${facts[@]}"
             return
@@ -71,6 +76,8 @@ check_the_rest() {
     check_package
 }
 
+# Uses Diesel's MariaDB backend without the crate's feature `mariadb`, and checks that each compile error has a note
+# that names the feature.
 names_the_feature_mariadb() {
     local errors
     ! errors=$(TEST_BACKEND=mariadb cargo check --test allocations 2>&1) || return
@@ -78,7 +85,7 @@ names_the_feature_mariadb() {
     [ "$(grep -c '^error\[' <<<"$errors")" = "$(grep -c 'note: .* the feature `mariadb`' <<<"$errors")" ] && grep -q '^error\[' <<<"$errors"
 }
 
-# Neither libmariadb nor libmysqlclient, and no r2d2.
+# Checks that an async-only application depends on neither libmariadb, libmysqlclient nor r2d2.
 links_no_c_library() {
     local crates
     crates=$(cargo tree --package async-only --edges normal --prefix none) || return
@@ -86,8 +93,8 @@ links_no_c_library() {
     cargo build --quiet --package async-only && ! ldd target/debug/async-only | grep -iE 'maria|mysql'
 }
 
-# Checks what those get who depend on the crate: the package, also with the oldest dependencies that it admits,
-# licences, known vulnerabilities, and whether a new version breaks the last one.
+# Checks the crate as its users receive it: installation from the package, a build with the oldest supported
+# dependencies, licences, known vulnerabilities, and compatibility with the last release.
 check_package() {
     package=$(mktemp -d)
     step "the package" unpack_package
@@ -103,17 +110,19 @@ unpack_package() {
     cargo package --no-verify --allow-dirty && tar -xzf "$target"/package/diesel-named-lock-*.crate -C "$package" --strip-components 1 --touch
 }
 
-# The library and the program only: the tests' dependencies need a newer Rust.
+# Checks only the library and the program, because the tests' dependencies need a newer Rust.
 package_with_oldest_rust() (
     package=$(mktemp -d)
     trap 'rm -rf "$package"' EXIT
     unpack_package && use_oldest_rust && check_unpacked oldest-rust --lib --bins
 )
 
-# Whatever Cargo.toml asks for, in the lowest version that it allows. The option is one of the nightly Cargo's; nothing
-# is compiled that way. A lock file covers all features. So `mariadb` is removed, which needs Diesel 2.4, and Diesel and
-# futures-core are raised to what the async driver needs. tests/floors.sh has Diesel 2.3.0. The program needs the newest
-# diesel-async, so it is checked after an update of Diesel.
+# Checks the package with the lowest version of each direct dependency that Cargo.toml allows. The unstable Cargo option
+# is used only to generate the lock file, not to compile.
+#
+# A lock file covers all features, so the manifest is edited first. The feature `mariadb` is removed because it needs
+# Diesel 2.4, and Diesel and futures-core are raised to the versions that the async driver needs. (tests/floors.sh tests
+# Diesel 2.3.0.) The program needs the newest diesel-async, so it is checked after Diesel has been updated.
 package_with_oldest_dependencies() {
     sed -i -e '/^mariadb = \[/,/\]/d' -e '/^\[dev-dependencies\./,/^$/d' -e 's/">=2.3, /">=2.3.9, /' -e 's/"0.3.17"/"0.3.31"/' "$package/Cargo.toml"
     (cd "$package" && RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions) &&
@@ -124,7 +133,7 @@ package_with_oldest_dependencies() {
 
 check_unpacked() { (cd "$package" && cargo check --locked "${@:2}" --all-features --target-dir "$target/$1"); }
 
-# `deny.toml` says what is allowed.
+# Checks the dependencies' licences, sources and known vulnerabilities against the rules in `deny.toml`.
 check_dependencies() {
     if ! need_tool cargo-deny; then
         untested "licences and vulnerabilities of the dependencies: cargo-deny can't be had"
@@ -140,12 +149,12 @@ check_dependencies() {
 
 check_compatibility() {
     need_tool cargo-semver-checks || return
-    # As a minor release, since a step such as from 0.2 to 0.3 would otherwise excuse every break.
+    # Check this as a minor release. Otherwise a version step such as 0.2 to 0.3 would permit any breaking change.
     cargo semver-checks --package diesel-named-lock --all-features --baseline-rev "$baseline" --release-type minor
 }
 
-# A new user gets the newest dependencies, and a release of tokio can change what the compiler must prove about a
-# future.
+# Runs the async suite with the newest dependencies, which a new user would get. A new release of tokio can change what
+# the compiler must prove about a future.
 test_newest_dependencies() {
     local server newest=$target/newest feature_options=(--features bb8,deadpool,migrations)
     local packages=(--manifest-path "$newest/clone/Cargo.toml" --target-dir "$newest")

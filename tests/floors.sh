@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The library with the oldest dependencies that it admits, in copies of the applications of tests/compat/floors. They
-# get the crate from the last commit. To be sourced by tests/run.
+# Tests the library with the oldest dependency versions that it supports, its "floors". The tests run in copies of the
+# applications in tests/compat/floors, which get the crate from the last commit. tests/run sources this file.
 
 test_floors() {
     local server floors=$target/floors shop_suites=(behaviour fence job migration operator)
@@ -26,24 +26,26 @@ test_floors() {
     fi
 }
 
+# Adds the crate to the application `shop`, and checks that no other package in its lock file has changed.
 add_to_shop() (
     CLONE=$PWD
     (cd "$floors/shop" && add_with_migrations --git "file://$CLONE" && cargo fetch) &&
         diff <(locked_packages tests/compat/floors/shop) <(locked_packages "$floors/shop" | grep -v '^diesel-named-lock ')
 )
 
-# Prints those that were replaced.
+# Fails if a package from the original lock file of `shop` has been replaced, and prints each such package.
 keeps_locked_packages() { ! locked_packages tests/compat/floors/shop | grep -vxFf <(locked_packages "$floors/shop"); }
 
 locked_packages() { awk -F '"' '/^name = / { name = $2 } /^version = "/ { print name, $2 }' "$1/Cargo.lock"; }
 
-# $1: an application; $2: its features; then suites.
+# Builds and runs suites with the dependencies of the application $1 and the features $2. The other arguments are the
+# suites.
 test_in() {
     local server application=$1 packages=(--manifest-path "$floors/$1/Cargo.toml" --target-dir "$floors") feature_options=(--features "$2")
     cat tests/compat/floors/suites.toml >>"$floors/$1/Cargo.toml"
     build "${@:3}"
     for server in "${servers[@]}"; do
-        # What differs between versions of Diesel is the same on MySQL.
+        # --ci skips MySQL here, because the differences between Diesel versions are the same on both servers.
         [[ -n $ci && $server == mysql ]] || plan "$server" "${expensive_tests[*]/#/--skip }" "${built[@]}"
     done
     run_suites
@@ -53,13 +55,15 @@ run_shop_on() (
     start_server "$1" && sells_down_to 1 3 "$url"
 )
 
-# $2 instances on the URL $3 migrate, seed and report once in all, and sell each of the items from 60 down to $1 once.
+# Runs $2 instances of `shop` at once on the database URL $3. Checks that together they migrate, seed and report exactly
+# once, and sell each item from 60 down to $1 exactly once.
 sells_down_to() {
     seq "$2" | DATABASE_URL=$3 xargs -n 1 -P "$2" "$floors/debug/shop" | sort -n |
         diff - <(printf '%s\n' migrated 'reported 1 product' seeded && seq "$1" 60)
 }
 
-# The first line of each example is the hint that each of its errors must have.
+# Checks the compiler's hints for the examples, which must fail to compile. Each error must include the hint on the
+# example's first line, and none may mention the deprecated `MysqlSession`.
 check_hints() {
     local file errors
     for file in "$floors"/async/examples/*.rs; do

@@ -1,8 +1,9 @@
 # shellcheck shell=bash
-# What tests and examples need on a machine, and how to get what is missing. To be sourced; does nothing by itself.
-# Fast if nothing is missing. Only Debian and Ubuntu are supported: on other systems it says what to install.
+# Functions that install what the tests and examples need. Sourcing this file only defines them, and they return quickly
+# if nothing is missing. They can install packages only on Debian and Ubuntu. On other systems, they print what to
+# install.
 
-# With the time since the start, as minutes:seconds.
+# Prints a progress message with the time since the script started, as minutes:seconds.
 say() { printf '==> %d:%02d %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
 
 fail() {
@@ -12,7 +13,7 @@ fail() {
 
 has() { command -v "$1" >/dev/null 2>&1; }
 
-# Servers are in folders that only root has in PATH.
+# Prints the path of the program $1. Also searches the sbin folders, which only root has in its PATH.
 server_program() { PATH="$PATH:/usr/sbin:/usr/local/sbin" command -v "$1"; }
 
 need_rust() {
@@ -20,7 +21,7 @@ need_rust() {
     has cargo || fail "there is no \`cargo\`: install Rust first, best with rustup"
 }
 
-# The components that rustup's smallest profile lacks.
+# Installs rustfmt and clippy, which rustup's minimal profile lacks.
 need_rust_components() {
     local component missing=()
     for component in fmt clippy; do
@@ -43,7 +44,7 @@ need_client_library() {
     say "client library: $(has_client_library)"
 }
 
-# For building libmysqlclient, which mysqlclient-sys brings as source.
+# Installs the tools that build libmysqlclient from the source code in mysqlclient-sys.
 need_bundled_client_library() {
     local missing=()
     has cmake || missing+=(cmake)
@@ -54,6 +55,7 @@ need_bundled_client_library() {
 
 can_link() { echo 'int main(void) { return 0; }' | cc -x c -o /dev/null - >/dev/null 2>&1; }
 
+# Prints a description of the installed client library, and fails if there is none.
 has_client_library() {
     local name
     for name in mysqlclient libmariadb; do
@@ -66,7 +68,7 @@ has_client_library() {
     fi
 }
 
-# The core packages start no service.
+# Installs MariaDB from its core packages, because they don't start a service.
 need_mariadb() {
     local missing=()
     server_program mariadbd >/dev/null && server_program mariadb-install-db >/dev/null || missing+=(mariadb-server-core)
@@ -75,8 +77,8 @@ need_mariadb() {
     say "MariaDB server: $(server_program mariadbd)"
 }
 
-# The core package has no plugins and no Galera, and the full one starts a service. So the two packages that have them
-# are unpacked into a folder.
+# Fetches MariaDB's plugins and Galera, which the core package lacks. Installing the full package would start a service,
+# so it and Galera are only unpacked into the target folder.
 need_mariadb_extras() {
     local target
     [ ! -e /usr/lib/mysql/plugin/metadata_lock_info.so ] || [ ! -e /usr/lib/galera/libgalera_smm.so ] || return 0
@@ -87,14 +89,15 @@ need_mariadb_extras() {
     fi
 }
 
-# Downloads packages and unpacks them into folder $1. (A subshell, so that its end removes what it worked with.)
+# Downloads MariaDB's plugins and Galera, and unpacks them into the folder $1. The body is a subshell, so that its EXIT
+# trap removes the temporary files.
 fetch_mariadb_extras() (
     target=$1
     has apt-get && mkdir -p "$(dirname "$target")" && work=$(mktemp -d "$target.XXXXXX") && cd "$work" || exit 1
     trap 'rm -rf "$work"' EXIT
     update_package_lists
-    # A plugin belongs to the very version of the server. An old one may not be offered any more; then the newest has
-    # to do.
+    # A plugin should match the server's exact version. If the mirror no longer offers that version, fall back to the
+    # newest.
     version=$(dpkg-query -W -f='${Version}' mariadb-server-core) || exit 1
     download=(apt-get -qq -o APT::Sandbox::User=root download galera-4)
     "${download[@]}" "mariadb-server=$version" || "${download[@]}" mariadb-server || exit 1
@@ -105,7 +108,8 @@ fetch_mariadb_extras() (
     mv -T tree "$target" || [ -e "$target" ]
 )
 
-# Debian stable packages no MySQL; and beside MariaDB it couldn't be installed. So it is unpacked into a folder.
+# Fetches MySQL unless it is installed. Debian stable has no MySQL package, and one could not be installed beside
+# MariaDB, so it is unpacked into the target folder.
 need_mysql() {
     local target
     ! installed_mysql || return 0
@@ -117,17 +121,17 @@ need_mysql() {
     say "MySQL server: $target/usr/sbin/mysqld"
 }
 
-# The system's own, unless `mysqld` is only MariaDB's old name.
+# Succeeds if the system has a `mysqld` that is really MySQL. MariaDB also installs a program of that name.
 installed_mysql() {
     local mysqld version
     mysqld=$(server_program mysqld) && version=$("$mysqld" --no-defaults --version 2>/dev/null) || return 1
     [[ $version != *MariaDB* ]] && say "MySQL server: $mysqld"
 }
 
-# A release by its name in TEST_SERVER.
+# Fetches the server release $1, named as in TEST_SERVER, such as mysql-8.0.
 need_release() { "need_${1%-*}_release" "$1"; }
 
-# An older MySQL, from conda-forge.
+# Fetches the older MySQL release $1 from conda-forge.
 need_mysql_release() {
     local target package
     target=$(target_folder)/$1 || return 1
@@ -157,8 +161,8 @@ use_oldest_rust() {
     [[ $(rustc --version) == "rustc $1."* ]] || fail "missing: Rust $1. Neither rustup nor micromamba can install it"
 }
 
-# Puts the program $1 on PATH. Further arguments are for `cargo install`, if its crate has another name. Building one
-# takes minutes, so it is kept in the user's cache, for all clones.
+# Puts the program $1 on PATH, and installs it if necessary. If its crate has another name, pass the arguments for
+# `cargo install` after $1. Building a tool takes minutes, so it is kept in the user's cache, which all clones share.
 need_tool() {
     local folder=${XDG_CACHE_HOME:-~/.cache}/diesel-named-lock/$1
     PATH=$folder/bin:$PATH
@@ -168,7 +172,7 @@ need_tool() {
     CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --debug --locked --root "$folder" "${@/#typos/typos-cli}"
 }
 
-# Another release of MariaDB than the system's, `mariadb-10.5` or `mariadb-11.8`: unpacked into a folder, as MySQL is.
+# Fetches the MariaDB release $1 (`mariadb-10.5` or `mariadb-11.8`), and unpacks it into the target folder.
 need_mariadb_release() {
     local target
     target=$(target_folder)/$1 || return 1
@@ -179,8 +183,8 @@ need_mariadb_release() {
     say "MariaDB server: $target/usr/sbin/mariadbd"
 }
 
-# What runs a program of this system with the client library of a release of MariaDB, $1, and with all that this needs:
-# a command line, one word a line.
+# Prints a command prefix, one word per line, that runs a program with the client library of the MariaDB release $1. The
+# prefix also uses the loader and the other libraries that were unpacked with that release.
 with_client_library_of() {
     local folder
     folder=$(dirname "$(compgen -G "$(target_folder)/$1/usr/lib/*/libmariadb.so.3")") &&
@@ -189,8 +193,8 @@ with_client_library_of() {
 
 target_folder() { cargo metadata --offline --no-deps --format-version 1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/'; }
 
-# Downloads the server with all that it needs, down to the C library, and unpacks it into folder $1. (A subshell, as
-# `prepare_download` wants it.)
+# Downloads MySQL with all its dependencies, including the C library, and unpacks it into the folder $1. The body is a
+# subshell, as `prepare_download` requires.
 fetch_mysql() (
     prepare_download "$1"
     package=$(newest_package mysql-server-core "${apt[@]}")
@@ -203,8 +207,9 @@ fetch_mysql() (
     unpack "$1"
 )
 
-# The same for a release of MariaDB, $1, and folder $2, with its client library. The core package has no plugins, and
-# the full one needs Perl and much else for what it doesn't do here: so that one is downloaded alone.
+# Downloads the MariaDB release $1 with its client library and dependencies, and unpacks it into the folder $2. The
+# plugins are only in the full server package. That package is downloaded without its dependencies, because the tests
+# don't need them (Perl and much else).
 fetch_mariadb_release() (
     prepare_download "$2"
     case $1 in
@@ -219,38 +224,38 @@ fetch_mariadb_release() (
     unpack "$2"
 )
 
-# Sets `work`, an empty folder beside folder $1, and `apt`: options that make apt-get download into it, while the
-# system's own packages and package lists stay as they are. To be called in a subshell, whose end removes `work`.
+# Sets `work` to a temporary folder beside the folder $1, and `apt` to options that make apt-get download into `work`.
+# The system's packages and package lists are not changed. Call this in a subshell, whose exit removes `work`.
 prepare_download() {
     has apt-get || fail "without apt-get the server must come from you: put its programs on PATH"
     mkdir -p "$(dirname "$1")" && work=$(mktemp -d "$1.XXXXXX") || exit 1
     trap 'rm -rf "$work"' EXIT
     mkdir -p "$work"/{tree,lists/partial,archives/partial} && : >"$work/status" || exit 1
-    # With an empty status nothing counts as installed, so everything is downloaded.
+    # With an empty status file, apt considers nothing installed, so it downloads every dependency.
     apt=(-qq -o APT::Sandbox::User=root -o Debug::NoLocking=true -o APT::Install-Recommends=false
         -o Dir::State::status="$work/status" -o Dir::State::extended_states="$work/extended_states"
         -o Dir::Cache::archives="$work/archives" -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=)
 }
 
-# From here on `apt` knows Debian's suite $1, and nothing else.
+# Changes the options in `apt` so that Debian's suite $1 is the only source of packages.
 use_debian() {
     debian_source "$1" >"$work/sources.list" || exit 1
     say "from $(grep -o '[^ ]* [a-z]* main' "$work/sources.list")"
     apt+=(-o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts=/dev/null
         -o Dir::Etc::Preferences=/dev/null -o Dir::Etc::PreferencesParts=/dev/null
         -o APT::Default-Release="$1" -o Dir::State::lists="$work/lists"
-        # Signatures are checked; but a mirror that is kept at some date serves as well as today's.
+        # Accept expired package lists, so that a snapshot mirror works too. Signatures are still checked.
         -o Acquire::Check-Valid-Until=false)
     apt-get "${apt[@]}" update || exit 1
 }
 
-# Packages with all that they need.
+# Downloads the given packages and all their dependencies.
 download() {
     say "downloading $* with all that is needed"
     apt-get "${apt[@]}" install --yes --download-only "$@" || exit 1
 }
 
-# Unpacks what was downloaded into folder $1. Only what is complete gets that name.
+# Unpacks the downloaded packages into the folder $1. The folder gets that name only once it is complete.
 unpack() {
     local deb
     say "unpacking $(du -sm "$work/archives" | cut -f1) MB of packages"
@@ -258,23 +263,24 @@ unpack() {
         dpkg-deb -x "$deb" "$work/tree" || exit 1
     done
     rm -rf "$work"/tree/usr/share/{doc,man,locale,perl,info} "$work"/tree/usr/lib/*/{perl,perl-base,gconv}
-    # Another run may have been faster.
+    # The rename fails if a concurrent run has already created the folder, which is fine.
     mv -T "$work/tree" "$1" || [ -e "$1/usr/sbin" ] || fail "something is in the way at $1"
 }
 
-# The package of this name, or the newest that has a version in its name: $1, then options for apt.
+# Prints the name of the package $1, or of its newest variant with a version suffix, such as $1-8.0. The other arguments
+# are options for apt.
 newest_package() {
     local name=$1
     shift
     apt-cache "$@" search --names-only "^$name(-[0-9.]+)?\$" | cut -d' ' -f1 | sort -V | tail -n 1
 }
 
-# A source line for Debian's suite $1, at the mirror that this machine uses.
+# Prints a sources.list line for Debian's suite $1, using the mirror that this machine is configured with.
 debian_source() {
     local keys=/usr/share/keyrings/debian-archive-keyring.gpg mirror
     mirror=$(debian_mirror)
     if [ -z "$mirror" ]; then
-        # What a source offers is known only after an update.
+        # apt can identify a Debian mirror only after it has downloaded the package lists.
         update_package_lists >&2
         mirror=$(debian_mirror)
     fi
@@ -289,7 +295,7 @@ debian_mirror() {
         awk '!/^cdrom:/ && !found++'
 }
 
-# $1: what it is, for people; then packages, none if nothing is missing.
+# Installs the packages in the remaining arguments, if there are any. $1 describes them in error messages.
 install_packages() {
     local what=$1
     shift
@@ -304,7 +310,8 @@ install_packages() {
 update_package_lists() {
     [ -z "${package_lists_updated:-}" ] || return 0
     say "updating the package lists"
-    # One broken source of many need not matter here: what is missing shows at the install.
+    # Continue after an error, because the broken source may not be one that we need. If it is, the installation fails
+    # later.
     as_root apt-get -qq update -o DPkg::Lock::Timeout=300 || say "some package lists can't be had; going on"
     package_lists_updated=yes
 }
@@ -319,7 +326,7 @@ as_root() {
     fi
 }
 
-# PyMySQLLock and sqlalchemy-dlock: clients that meet this crate at a lock.
+# Installs PyMySQLLock and sqlalchemy-dlock, the Python clients that compete with this crate for locks in the tests.
 need_python_client() {
     local target
     target=$(target_folder)/interop || return 1
@@ -327,7 +334,7 @@ need_python_client() {
     need_python_packages "$target" tests/interop/requirements.txt
 }
 
-# The same in PHP and in Ruby.
+# The tests also compete for locks with clients in PHP and Ruby.
 need_php_client() {
     php -m 2>/dev/null | grep -qx mysqli || install_packages "PHP with mysqli" php-cli php-mysql
 }
@@ -343,7 +350,7 @@ need_network_namespaces() {
 
 has_venv() { python3 -c 'import ensurepip' 2>/dev/null; }
 
-# In the virtual environment $1, what the file $2 lists.
+# Installs the requirements file $2 into the virtual environment $1, unless that has already been done.
 need_python_packages() {
     if ! cmp --quiet "$2" "$1/requirements.txt"; then
         say "installing Python packages into $1"
@@ -351,8 +358,9 @@ need_python_packages() {
     fi
 }
 
-# HAProxy and MySQL Router from Debian's sid, unpacked into a folder with all that they need, since installed ones start
-# services. `bin/haproxy` and `bin/mysqlrouter` there run them with their own loader and libraries.
+# Fetches HAProxy and MySQL Router from Debian sid. Installing them would start services, so they are unpacked into a
+# folder with their dependencies. The scripts `bin/haproxy` and `bin/mysqlrouter` in that folder run them with the
+# unpacked loader and libraries.
 need_proxies() {
     local target
     target=$(target_folder)/proxies || return 1
@@ -373,7 +381,8 @@ fetch_proxies() (
     unpack "$1"
 )
 
-# A script that runs program $1 of the folder above its own.
+# Prints a wrapper script that runs the unpacked program $1 with the unpacked loader. $1 is relative to the parent of
+# the script's folder.
 wrap_unpacked() {
     cat <<END_OF_SCRIPT
 #!/bin/sh
@@ -383,7 +392,7 @@ exec "\$loader" --library-path "\${loader%/*}:\$root/usr/lib/mysql-router" "\$ro
 END_OF_SCRIPT
 }
 
-# Prints the first block of code in the page $1 that contains $2.
+# Prints the first code block of the Markdown file $1 that contains the text $2.
 block() {
     awk -v text="$2" '
         /^```/ { if (inside && index(code, text)) { printf "%s", code; found = 1; exit } inside = !inside; code = ""; next }
@@ -391,8 +400,9 @@ block() {
         END { exit !found }' "${CLONE:-.}/$1"
 }
 
-# Runs the commands on standard input, but takes this crate from the source that the arguments name. The pages name a
-# git repository before the first publication, and no source after it.
+# Runs the documentation's commands from standard input, but makes `cargo add` and `cargo install` take this crate from
+# the source given in the arguments. This works whether the documentation names a git repository (before the crate's
+# first publication) or no source (after it).
 with_crate_from() {
     # shellcheck disable=SC2016 # The variable is text of the pages.
     sed -E -e 's/ --git "\$REPO"//' -e 's/^cargo (add|install) diesel-named-lock/& "$@"/' | bash -es -- "$@"
@@ -403,8 +413,8 @@ add_with_migrations() {
     block README.md 'cargo add' | with_crate_from "$@" && block docs/migrations.md 'cargo add' | bash -e
 }
 
-# Starts the server $1, and sets `url` to its URL over TCP. It ends with its standard input, and so with the calling
-# subshell.
+# Starts the server $1, and sets `url` to its TCP URL. The server stops when its standard input is closed, which happens
+# when the calling subshell exits.
 start_server() {
     coproc "$target/debug/test-server" "$1"
     for _ in 1 2 3; do read -r url <&"${COPROC[0]}"; done

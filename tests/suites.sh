@@ -1,7 +1,9 @@
 # shellcheck shell=bash
-# Builds the test programs and runs several at once, since most tests wait most of the time. To be sourced by tests/run.
+# Builds the test suites and runs several at once, since most tests spend their time waiting. tests/run sources this
+# file.
 
-# These need only a URL, apart from the tests in `private_server_tests`.
+# These suites can run on any server that is given by URL, except for the tests in `private_server_tests`, which start
+# their own.
 portable_suites=(behaviour nonblocking pool permits job fence leadership migration)
 private_server_tests=(
     a_commit_before_the_job_that_fails a_server_that_prepares_no_more a_session_that_did_not_respond after_a_crash
@@ -10,30 +12,36 @@ private_server_tests=(
     what_the_work_left_uncommitted_is_there
 )
 feature_suites=(quorum cli operator guides "${portable_suites[@]}")
-# The parts of those suites that only --full runs: floods of faults, proxies, and most tests that start several servers.
+# Only --full runs the tests that match these patterns. They cover the tests that inject many faults or use proxies, and
+# most of those that start several servers.
 expensive_tests=(
     clusters:: each_statement:: galera:: group:: haproxy:: members:: nodes:: router:: slow:: storm:: unreachable_for_the_idle_limit
 )
 slow_suites=(examples torture quorum cli nonblocking faults job behaviour)
 
-# With --ci, each other axis runs only what can differ on it. --release runs the rest, too. Another server release may
-# reject our SQL, or wait, fail and list locks differently. These modules send each feature's statements. The others
-# test what the client does with the results.
+# For the other server releases, the MariaDB backend, the bundled client and the oldest dependencies, --ci runs only the
+# tests whose results can differ there. The four lists below name them. --release also runs the rest.
+#
+# Another server release may reject our SQL, or differ in how it waits, fails and lists locks. Each entry is a suite,
+# followed by the modules that send its feature's statements. The other modules test what the client does with the
+# results.
 ci_release_tests=(
     "behaviour facts:: waiting:: interrupted:: names:: several:: session_settings:: errors::"
     "cli outages:: authentication:: challenges::" "fence tokens:: checks::"
     "job keys:: periods:: maintenance::" "leadership terms::" "migration own_tables:: upgrade:: restored::"
     "operator listing:: report:: privileges::" "permits holders:: shared::" "quorum costs::"
 )
-# A backend binds values, reads rows and maps errors, in both drivers. Jobs add times, and migrations have functions of
-# their own for it.
+# A Diesel backend binds values, reads rows and maps errors, in both the blocking and the async driver. Jobs also use
+# time values, and migrations have separate functions for each backend.
 ci_backend_suites=(behaviour nonblocking job migration)
-# A client library differs in what follows a failed or interrupted statement, and in batches.
+# Client libraries differ in their behaviour after a failed or interrupted statement, and in how they run batches.
 ci_client_suites=(behaviour migration)
-# The crate uses Diesel's inner state (behaviour) and its harness (migration), and old versions misread times (job).
+# These suites run on the oldest dependencies. `behaviour` covers the crate's use of Diesel's internal state,
+# `migration` covers Diesel's migration harness, and `job` reads time values, which old versions misread.
 ci_floor_suites=(behaviour job migration)
 
-# Always named together: with others, Cargo would build their dependencies once more, with other features.
+# Cargo commands always select both packages. Another selection would enable other features, and so rebuild the
+# dependencies.
 packages=(--package diesel-named-lock --package test-server)
 cores=$(getconf _NPROCESSORS_ONLN)
 workers=6
@@ -43,7 +51,7 @@ application=
 newest=
 planned=()
 
-# Builds the suites of these names, with the client library $client, and lists them in `built`.
+# Builds the named suites with the client library $client, and stores their names in the array `built`.
 build() {
     say "building the tests${client:+ with the $client client library}, which takes minutes the first time"
     cargo build --quiet --message-format json-render-diagnostics "${packages[@]}" --bins "${@/#/--test=}" \
@@ -53,21 +61,24 @@ build() {
     [ ${#built[@]} -gt 0 ] || fail "cargo has built no test program"
 }
 
-# $1: a server; $2: arguments for the test programs; then suites, of which empty names are left out.
+# Queues suites for `run_suites`. $1 is the server, $2 holds the arguments for the test programs, and the other
+# arguments are suites. Empty suite names are ignored.
 plan() {
     local server=$1 options=$2 title="the given server" suite
     if [ "$server" != given ]; then
         [ -s "$logs/$server.version" ] || "$target/debug/test-server" "$server" >"$logs/$server.version" || fail "the server $server doesn't start"
-        # Its first line begins with the product and the version.
+        # The output of test-server begins with the product and the version.
         title=$(<"$logs/$server.version")
         title=${title%%[-$'\n']*}${client:+ with the $client libmysqlclient}${TEST_BACKEND:+ with the $TEST_BACKEND backend}${application:+ on the floors of $application}${newest:+ with the newest dependencies}
     fi
     for suite in "${@:3}"; do [ -z "$suite" ] || planned+=("$server|$title|$suite|$options"); done
 }
 
+# Queues the tests for $1, a server release other than the two main ones.
 plan_on_release() {
     local tests options=${expensive_tests[*]/#/--skip }
-    # On MySQL 5.7, a killed session may hang if a client connects at that moment. So nothing may connect beside a KILL.
+    # On MySQL 5.7, a killed session may hang if a client connects at that moment. So the tests run one at a time, and
+    # those that connect during a KILL are skipped.
     [ "$1" != mysql-5.7 ] || options+=" --test-threads 1 --skip group_confirmation::"
     if [ -n "$ci" ]; then
         for tests in "${ci_release_tests[@]}"; do plan "$1" "$options ${tests#* }" "${tests%% *}"; done
@@ -81,7 +92,7 @@ plan_on_release() {
 plan_on_url() {
     given_url=$1
     plan given "${private_server_tests[*]/#/--skip } ${expensive_tests[*]/#/--skip }" "${portable_suites[@]}"
-    # The suites share this server, and its limit of connections.
+    # Run one suite at a time and with few threads, because all suites share this server's connection limit.
     workers=1 cores=1
 }
 
@@ -90,11 +101,14 @@ run_suites() {
     finish_suites
 }
 
+# Starts workers that run the queued suites in the background. A worker claims a suite by creating a folder, which only
+# one worker can do.
 start_suites() {
     local worker index claims
     claims=$(mktemp -d "$logs/claims.XXXXXX")
     running=()
-    # Job control gives each worker a process group, so that an interrupted run can end it with its tests.
+    # Job control puts each worker in its own process group, so that an interrupted run can kill the worker together
+    # with its tests.
     set -m
     for ((worker = 0; worker < workers; worker++)); do
         for index in "${!planned[@]}"; do
@@ -118,7 +132,7 @@ run_suite() {
     IFS='|' read -r server title suite options <<<"$1"
     log=$logs/$server${client:+-$client}${TEST_BACKEND:+-$TEST_BACKEND}${application:+-$application}${newest:+-newest}-$suite.log
     [[ " $options ${arguments[*]}" == *" --test-threads"* ]] || options+=" --test-threads $((cores > 2 ? 8 : 4 * cores))"
-    # The long torture run is silent until its end, and has time limits of its own.
+    # The long torture run gets no watchdog, because it prints nothing until it ends and has its own time limits.
     [ -n "$torture" ] || watchdog=tests/watchdog
     # shellcheck disable=SC2086 # The options are words.
     TEST_SERVER=$server env ${given_url:+"DATABASE_URL=$given_url"} $watchdog "$(sed -n "s/^$suite //p" "$logs/programs")" \
@@ -151,7 +165,8 @@ failures() {
         reads && NF { message[++size] = $0 }'
 }
 
-# After a test is renamed, a name in this file would silently select nothing.
+# Checks that each name pattern in this file matches a test. Otherwise a pattern would silently select nothing after a
+# test is renamed.
 names_select_tests() {
     local tests name
     tests=$(while read -r _ program; do "$program" --list; done <"$logs/programs") || return

@@ -1,54 +1,55 @@
-//! How a server is made and run.
+//! The commands that initialize and run a server, and the options that all products share.
 
 use crate::folder::Folder;
 
 /// One command line: the program, then its arguments.
 pub(crate) type CommandLine = Vec<String>;
 
-/// Two commands: the first fills the data folder and ends, the second is the server.
+/// The commands that start a server. `init` fills the data folder and exits, and `serve` is the server itself.
 pub(crate) struct Commands {
     pub(crate) init: CommandLine,
     pub(crate) serve: CommandLine,
 }
 
 impl Commands {
-    /// For a data folder that is filled already.
+    /// Replaces `init` with a command that does nothing, for a restart on an existing data folder.
     pub(crate) fn without_init(self) -> Commands {
         Commands { init: vec!["true".into()], ..self }
     }
 }
 
-/// What is the same for every product.
+/// The configuration of one server, independent of its product.
 pub(crate) struct Config<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) port: u16,
-    /// What the caller wants besides.
+    /// Additional command line options from the caller.
     pub(crate) options: &'a [String],
 }
 
 impl Config<'_> {
-    /// The socket's path.
     pub(crate) fn socket(&self) -> String {
         format!("{}/socket", self.folder.name())
     }
 
-    /// The data folder's path.
+    /// Returns the path of the data folder.
     pub(crate) fn data(&self) -> String {
         format!("{}/data", self.folder.name())
     }
 
-    /// What both commands are told. A test server may lose its data in a crash, so it never waits for a disk.
+    /// Returns the options for both `init` and `serve`. They turn off syncing to disk, because a test server may lose
+    /// its data in a crash.
     pub(crate) fn common_options(&self) -> CommandLine {
         let folder = self.folder.name();
         let mut options = vec![
             format!("--datadir={}", self.data()),
-            // A server removes what looks left over in its folder for temporary files, so that two would hurt each
-            // other.
+            // A server deletes files in its `tmpdir` that look like leftovers, so two servers must not share that
+            // folder.
             format!("--tmpdir={folder}"),
             "--innodb-buffer-pool-size=32M".into(),
             "--loose-innodb-flush-method=nosync".into(),
             "--innodb-doublewrite=OFF".into(),
-            // Linux has a limit for all servers together (`fs.aio-max-nr`), and some dozens reach it.
+            // Linux limits asynchronous I/O for the whole system (`fs.aio-max-nr`), and a few dozen servers reach that
+            // limit.
             "--loose-innodb-use-native-aio=OFF".into(),
         ];
         if self.folder.is_owned_by_root() {
@@ -57,7 +58,8 @@ impl Config<'_> {
         options
     }
 
-    /// What the server is told besides. Of an option given twice, a server takes the last.
+    /// Returns the options that only `serve` needs. The caller's options come last, because the server uses the last
+    /// value of a repeated option.
     pub(crate) fn server_options(&self) -> CommandLine {
         let folder = self.folder.name();
         let mut options = vec![
@@ -78,7 +80,7 @@ impl Config<'_> {
     }
 }
 
-/// Its parts, one after the other.
+/// Concatenates `parts` into one command line.
 pub(crate) fn command_line(parts: impl IntoIterator<Item = CommandLine>) -> CommandLine {
     parts.into_iter().flatten().collect()
 }

@@ -1,4 +1,4 @@
-//! Data folders that were made before. Making one costs more than the start of its server.
+//! Caches initialized data folders, because initializing one takes longer than starting its server.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -7,9 +7,10 @@ use std::path::Path;
 use crate::commands::{CommandLine, Commands, Config, command_line};
 use crate::programs;
 
-/// The recipe, with a data folder that is made once for all servers of this build and copied from then on.
+/// Wraps the init command so that it runs only once for this target folder. Later servers get a copy of the data folder
+/// that it created.
 pub(crate) fn with_cached_data(commands: Commands, config: &Config<'_>) -> Commands {
-    // Cargo has this file in a target folder.
+    // The file `.rustc_info.json` identifies Cargo's target folder.
     let Some(target) = programs::target_folders().find(|folder| folder.join(".rustc_info.json").is_file()) else {
         return commands;
     };
@@ -23,7 +24,8 @@ pub(crate) fn with_cached_data(commands: Commands, config: &Config<'_>) -> Comma
     }
 }
 
-/// The same for what makes the same: the command, and the files that both commands name, which an upgrade replaces.
+/// Hashes what determines the contents of a new data folder: the init command, and the size and modification time of
+/// each file that either command names. Upgrading the server replaces those files, and so changes the key.
 fn cache_key(commands: &Commands, config: &Config<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for word in &commands.init {
@@ -39,6 +41,7 @@ fn cache_key(commands: &Commands, config: &Config<'_>) -> u64 {
     hasher.finish()
 }
 
+/// Returns a command that copies the folder `cached` to `data`, or runs `init` and caches the result if that fails.
 fn cached_init_command(cached: &str, data: &str, init: CommandLine) -> CommandLine {
     command_line([
         ["sh", "-c", include_str!("data_cache.sh"), "data_cache", cached, data].map(String::from).into(),
@@ -66,7 +69,8 @@ mod tests {
             self.folder.path().join(name)
         }
 
-        /// Whether the folder `data` could be filled by this script, which gets its path as `$0`.
+        /// Fills the folder `data` from the cache or with the shell script `init`, and returns whether that succeeded.
+        /// The script receives the folder's path as `$0`.
         fn run_init(&self, data: &str, init: &str) -> bool {
             let data = self.path(data).to_str().unwrap().to_owned();
             let init = ["sh", "-c", init, &data].map(String::from).into();

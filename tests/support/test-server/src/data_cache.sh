@@ -1,5 +1,6 @@
-# Fills a data folder: by a copy of one that was made before, or by making it and keeping a copy. $1: where the copy is
-# kept; $2: the data folder; then the command line that makes it.
+# Fills a data folder by copying a cached one. If there is none, initializes the folder and caches a copy.
+#
+# $1 is the path of the cached copy, and $2 is the data folder. The other arguments are the command that initializes it.
 kept=$1 data=$2
 shift 2
 if [ -d "$kept" ]; then
@@ -8,10 +9,11 @@ if [ -d "$kept" ]; then
 fi
 "$@" || exit
 
-# Whoever is first keeps it. That it can't be kept is no reason not to use it.
+# If several processes get here at once, the first rename wins. The data folder is usable even if it can't be cached, so
+# errors are ignored.
 {
     new=$(mktemp -d "$kept.XXXXXX") || exit 0
-    # A server has a name of its own.
+    # auto.cnf holds the server's UUID, which must differ between servers.
     cp -a "$data/." "$new" && rm -f "$new/auto.cnf" && mv -T "$new" "$kept"
     rm -rf "$new"
 } 2>/dev/null

@@ -1,16 +1,17 @@
-//! Where a server lives.
+//! The temporary folder that holds a server's data, socket and log.
 
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A socket address holds 107 bytes; this leaves room for the folder's own name and the socket's.
+/// The path of a Unix socket is limited to 107 bytes. This limit leaves room for the names of the server's folder and
+/// of the socket.
 const LONGEST_PARENT: usize = 70;
 
-/// A server's own folder, readable by nobody else.
+/// A server's temporary folder, which other users can't read.
 ///
-/// Its path goes into a socket address, a URL and command lines, so it is short and plain.
+/// The path is used in a socket address, a URL and command lines, so it must be short and free of special characters.
 pub(crate) struct Folder {
     path: PathBuf,
     name: String,
@@ -18,14 +19,14 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Makes an empty folder. Removing it is the business of the [`Supervisor`](crate::keeper::Keeper).
+    /// Creates an empty folder. The [`Supervisor`](crate::supervisor::Supervisor) is responsible for removing it.
     pub(crate) fn create() -> io::Result<Folder> {
         let parent =
             Some(std::env::temp_dir()).filter(|dir| is_suitable_parent(dir)).unwrap_or_else(|| PathBuf::from("/tmp"));
         let private = Permissions::from_mode(0o700);
         let path = tempfile::Builder::new().prefix("lock-").permissions(private).tempdir_in(parent)?.keep();
         let name = path.to_str().expect("the path is plain").to_owned();
-        // Who owns what we make is who we are.
+        // We have just created the folder, so its owner is the user that this process runs as.
         let is_owned_by_root = path.metadata()?.uid() == 0;
         Ok(Folder { path, name, is_owned_by_root })
     }
@@ -34,12 +35,12 @@ impl Folder {
         &self.path
     }
 
-    /// The path as text.
+    /// Returns the whole path as a string.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether we are root: a server refuses to run as root unless told to.
+    /// Returns whether this process runs as root, in which case the server refuses to start without `--user=root`.
     pub(crate) fn is_owned_by_root(&self) -> bool {
         self.is_owned_by_root
     }

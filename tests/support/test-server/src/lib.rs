@@ -8,13 +8,14 @@
 //! # Ok::<_, ConnectionError>(())
 //! ```
 //!
-//! [`Server::shared`] is the one server of a process: that of `DATABASE_URL` if set, otherwise a private one
-//! of the product that `TEST_SERVER` names (`mariadb`, the default, `mysql`, or a release such as `mysql-8.4`).
-//! [`Server::start`] gives another private one, for a test that is going to hurt it.
+//! [`Server::shared`] returns the server that all tests of a process share. That is the server at `DATABASE_URL` if the
+//! variable is set. Otherwise it is a private server of the product that `TEST_SERVER` names (`mariadb`, the default,
+//! `mysql`, or a release such as `mysql-8.4`). A test that kills or reconfigures its server starts a separate one with
+//! [`Server::start`].
 //!
-//! A private server has its own data folder, its own Unix socket and a free loopback port, the user `root` without a
-//! password, and an empty database `test`. Nothing in it outlives a crash: it is fast, not durable. However the process
-//! ends, even by `kill -9`, the server is killed and its folder removed.
+//! A *private* server is one that this process has started. It has its own data folder, Unix socket and loopback port,
+//! the user `root` without a password, and an empty database `test`. It is configured for speed, so it may lose data in
+//! a crash. The server is killed and its folder is removed when this process ends, even after `kill -9`.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

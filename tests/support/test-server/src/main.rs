@@ -1,6 +1,6 @@
-//! Starts a private server, says what it is and where, and keeps it until standard input ends.
+//! Starts a test server, prints its version, URLs and process id, and keeps it running until standard input is closed.
 //!
-//! `cargo run -p test-server -- mysql` gives a server to try things on; Ctrl-C or Ctrl-D ends it.
+//! `cargo run -p test-server -- mysql` starts a server to experiment with. Ctrl-C or Ctrl-D stops it.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! MariaDB: the system's, or another release that the set-up script unpacked.
+//! Builds the command lines for the system's MariaDB, or for another release that `tests/setup.sh` has unpacked.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,12 +75,12 @@ fn small_redo_log() -> CommandLine {
     vec!["--innodb-log-file-size=16M".into()]
 }
 
-/// The library of Galera that belongs to the [product wanted](Product::wanted), as the option `--wsrep-provider` takes
-/// it.
+/// Returns the path of the Galera library for the [product under test](Product::wanted), to be passed to
+/// `--wsrep-provider`.
 ///
 /// # Errors
 ///
-/// The error if there is none, which says what to do.
+/// Fails if the library is not installed. The message says how to get it.
 pub fn galera_library() -> io::Result<PathBuf> {
     let library = "usr/lib/galera/libgalera_smm.so";
     let found = match Product::wanted().folder() {
@@ -92,7 +92,8 @@ pub fn galera_library() -> io::Result<PathBuf> {
     })
 }
 
-/// A part of the packages that the set-up script unpacked, because `mariadb-server-core` lacks it.
+/// Looks for `path` among the plugins and Galera files that `tests/setup.sh` unpacks because `mariadb-server-core`
+/// lacks them.
 fn find_in_extras(path: &str) -> Option<PathBuf> {
     programs::target_folders().map(|target| target.join("mariadb-extras").join(path)).find(|path| path.exists())
 }

@@ -1,4 +1,4 @@
-//! MySQL: the one that the set-up script unpacked, or the system's.
+//! Builds the command lines for a MySQL that `tests/setup.sh` has fetched, or for the system's MySQL.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -19,7 +19,7 @@ pub(crate) fn commands(product: Product, config: &Config<'_>) -> io::Result<Comm
     let mysqld = mysqld.map_err(|text| io::Error::new(io::ErrorKind::NotFound, text))?;
     let small_redo_log = || vec!["--loose-innodb-redo-log-capacity=16M".into()];
     let server_only = vec!["--loose-mysqlx=OFF".into(), "--secure-file-priv=".into()];
-    // Later releases have these settings by default.
+    // MySQL 5.7 needs these options to match the defaults of later releases.
     let newer_defaults = match product {
         Product::MySql5_7 => vec![
             "--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON".into(),
@@ -70,7 +70,7 @@ fn unpacked() -> Option<CommandLine> {
     Some(command_line([root.program("usr/sbin/mysqld")?, options]))
 }
 
-/// The system's `mysqld`, unless it is MariaDB's under its old name.
+/// Returns the command for the system's `mysqld`, unless that program is really MariaDB, which also installs that name.
 fn installed() -> Option<CommandLine> {
     let program = programs::find("mysqld")?;
     let output = Command::new(&program).args(["--no-defaults", "--version"]).output().ok()?;

@@ -1,21 +1,23 @@
-//! Loopback ports of which each belongs to one test only.
+//! Reserves loopback ports, so that no two tests choose the same one.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::{TcpListener, UdpSocket};
 use std::{io, mem};
 
-/// A port that no other test chooses as long as this lives, in whatever process: its server may not listen yet, or be
-/// down for a while.
+/// A reserved TCP port. No test in any process chooses the port while this value exists, even if the port's server is
+/// not listening yet or is down.
 pub(crate) struct Port {
     pub(crate) number: u16,
-    /// The same number of UDP, which is of no use to a server, and can be had once.
+    /// Binding the UDP port with the same number acts as the reservation. Only one socket can bind it, and the server
+    /// doesn't need it.
     _claim: UdpSocket,
 }
 
 impl Port {
-    /// Chooses a port that is free. No outgoing connection takes it while a server is down that is started again.
+    /// Reserves a random free port.
     pub(crate) fn claim() -> io::Result<Port> {
-        // Below those that Linux gives to outgoing connections.
+        // This range is below Linux's ephemeral ports, so no outgoing connection takes the port while its server
+        // restarts.
         const PORTS: std::ops::Range<u64> = 10_000..32_000;
         const TRIES: usize = 100;
 
@@ -34,11 +36,11 @@ pub(crate) fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
-/// A loopback port that is free at this moment, and that no other test gets as long as this process lives.
+/// Returns a loopback port that is currently free. No other test gets that port until this process ends.
 ///
 /// # Errors
 ///
-/// For a system that has none.
+/// Fails if no free port is found.
 pub fn free_port() -> io::Result<u16> {
     let port = Port::claim()?;
     let number = port.number;

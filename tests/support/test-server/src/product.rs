@@ -4,13 +4,13 @@ use std::str::FromStr;
 /// The servers that the tests run on. All speak the MySQL protocol and have named locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Product {
-    /// MariaDB Server, the system's.
+    /// The MariaDB Server that is installed on the system.
     MariaDb,
     /// MariaDB Server 10.5, from Debian 11.
     MariaDb10_5,
     /// MariaDB Server 11.8, from Debian 13.
     MariaDb11_8,
-    /// Oracle's MySQL Server, the newest.
+    /// The newest release of Oracle's MySQL Server.
     MySql,
     /// MySQL Server 5.7, from conda-forge.
     MySql5_7,
@@ -20,7 +20,7 @@ pub enum Product {
     MySql8_4,
 }
 
-/// What `TEST_SERVER` calls them.
+/// The values that the environment variable `TEST_SERVER` accepts.
 const NAMES: [(&str, Product); 7] = [
     ("mariadb", Product::MariaDb),
     ("mariadb-10.5", Product::MariaDb10_5),
@@ -32,12 +32,12 @@ const NAMES: [(&str, Product); 7] = [
 ];
 
 impl Product {
-    /// The product that the environment variable `TEST_SERVER` names: `mariadb`, the default, `mysql`, or a release
-    /// such as `mysql-8.4`.
+    /// Returns the product that the environment variable `TEST_SERVER` names: `mariadb` (the default), `mysql`, or a
+    /// release such as `mysql-8.4`.
     ///
     /// # Panics
     ///
-    /// When it names something else.
+    /// Panics if `TEST_SERVER` has an unknown value.
     pub fn wanted() -> Product {
         let name = std::env::var("TEST_SERVER").unwrap_or_default();
         match name.as_str() {
@@ -46,12 +46,13 @@ impl Product {
         }
     }
 
-    /// Whether it is any release of MariaDB.
+    /// Returns whether this is any release of MariaDB.
     pub fn is_mariadb(self) -> bool {
         matches!(self, Product::MariaDb | Product::MariaDb10_5 | Product::MariaDb11_8)
     }
 
-    /// The folder that the set-up script unpacks an older or newer release into.
+    /// Returns the name of the folder into which `tests/setup.sh` unpacks this release, or `None` for the two products
+    /// without a version.
     pub(crate) fn folder(self) -> Option<&'static str> {
         let (name, _) = NAMES.into_iter().find(|(_, product)| *product == self)?;
         (!matches!(self, Product::MariaDb | Product::MySql)).then_some(name)

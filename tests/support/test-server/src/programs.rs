@@ -1,9 +1,10 @@
-//! Where programs are.
+//! Locates the server's programs and Cargo's target folder.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// The program of this name in `PATH`, or in the folders for servers, which `PATH` has only for root.
+/// Searches for a program in `PATH`, and then in the usual folders for servers, since only root has `sbin` in its
+/// `PATH`.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
@@ -12,11 +13,11 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Where this build's output may be: the set-up script puts a MySQL server beside it.
+/// Returns the folders that may be Cargo's target folder, into which `tests/setup.sh` unpacks servers.
 pub(crate) fn target_folders() -> impl Iterator<Item = PathBuf> {
     let program = env::current_exe().unwrap_or_default();
     let ancestors = program.ancestors().skip(1).map(Path::to_owned).collect::<Vec<_>>();
-    // The program of a doc test is in a temporary folder.
+    // A doc test runs from a temporary folder, so the target folder is not among the ancestors of its executable.
     let configured = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
     ancestors.into_iter().chain(configured).chain([usual])

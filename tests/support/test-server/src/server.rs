@@ -11,17 +11,18 @@ use crate::product::Product;
 use crate::supervisor::Supervisor;
 use crate::{data_cache, mariadb, mysql};
 
-/// A server is up in a second; at load 40, in more than a minute.
+/// A server normally starts in a second, but took more than a minute at a load average of 40.
 const START_LIMIT: Duration = Duration::from_secs(600);
 
-/// How often a server that comes up is asked whether it is up.
+/// The pause between attempts to connect to a server that is starting.
 const START_POLL: Duration = Duration::from_millis(10);
 
-/// While the first account for all hosts is created, MariaDB 10.5 may refuse a connection (error 1130). So there is one
-/// from the start.
+/// The SQL that a server runs at its start. MariaDB 10.5 may refuse connections (error 1130) while the first account
+/// for the host `%` is being created, so such an account is created before any test connects.
 const INIT: &str = "CREATE DATABASE IF NOT EXISTS test;\nCREATE USER IF NOT EXISTS anywhere@'%';\n";
 
-/// A real server, private to this process unless `DATABASE_URL` named it.
+/// A running database server. It is *private* if this process has started it, as opposed to an external one such as the
+/// server at `DATABASE_URL`.
 ///
 /// Dropping a private server kills it and waits until it is gone and its folder removed.
 pub struct Server {
@@ -32,13 +33,15 @@ pub struct Server {
     private: Option<Private>,
 }
 
+/// The resources of a server that this process has started.
 struct Private {
     pid: u32,
-    /// One for each start, the newest first: it ends the server, before the others are dropped.
+    /// One supervisor for each start, newest first. The newest is dropped first, so it kills the server before an
+    /// older one removes the folder.
     supervisors: Vec<Supervisor>,
     folder: Folder,
     restart_commands: Commands,
-    /// Also while the server is down.
+    /// Keeps the port reserved, even while the server is down.
     _port: Port,
 }
 
@@ -47,14 +50,14 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::NotFound`] if no server of this product is installed; otherwise the end of the server's own
-    /// log tells what went wrong.
+    /// Returns [`io::ErrorKind::NotFound`] if this product is not installed. If the server fails to start, the error
+    /// includes the end of its log.
     pub fn start(product: Product) -> io::Result<Server> {
         Self::start_with(product, &[])
     }
 
-    /// Like [`start`](Self::start), with command line options of the server's own (`--wait-timeout=5`); they win over
-    /// ours.
+    /// Like [`start`](Self::start), but passes additional options to the server, such as `--wait-timeout=5`. They
+    /// override this crate's defaults.
     ///
     /// # Errors
     ///
@@ -64,7 +67,7 @@ impl Server {
             let port = Port::claim()?;
             let number = port.number;
             match Self::start_at(product, port, options) {
-                // Between our look and the server's start, what is no test may have taken the port.
+                // A process other than a test may have taken the port since we checked it, so try another port.
                 Err(_) if !is_free(number) => continue,
                 outcome => return outcome,
             }
@@ -94,11 +97,11 @@ impl Server {
         })
     }
 
-    /// The server behind a URL, which somebody else started.
+    /// Returns a handle for an external server that is already running at `url`.
     ///
     /// # Errors
     ///
-    /// When it doesn't respond.
+    /// Fails if the server doesn't respond.
     pub fn at(url: &str) -> io::Result<Server> {
         let version = version_at(url).map_err(io::Error::other)?;
         Ok(Server {
@@ -110,54 +113,55 @@ impl Server {
         })
     }
 
-    /// The URL for Diesel: over the Unix socket if the server is private.
+    /// Returns the URL for Diesel. For a private server, it uses the Unix socket.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The URL for Diesel over TCP: the loopback if the server is private, otherwise the same as [`url`](Self::url).
+    /// Returns the TCP URL of a private server. For an external server, this is the same as [`url`](Self::url).
     pub fn tcp_url(&self) -> &str {
         &self.tcp_url
     }
 
-    /// The product that was started. Of a server that somebody else started, no more than MariaDB or MySQL is known.
+    /// Returns the server's product. For an external server, this is `MariaDb` or `MySql`, whatever its release.
     pub fn product(&self) -> Product {
         self.product
     }
 
-    /// What the server returned for `SELECT VERSION()`.
+    /// Returns the result of `SELECT VERSION()`.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// The process id of a private server.
+    /// Returns the server's process id, or `None` for an external server.
     pub fn pid(&self) -> Option<u32> {
         self.private.as_ref().map(|private| private.pid)
     }
 
-    /// Waits until a private server has ended by itself or by a signal; `false` if it is still alive after this time.
+    /// Waits up to `limit` for a private server to exit or be killed, and returns whether it has ended.
     pub fn ends_within(&self, limit: Duration) -> bool {
         self.private.as_ref().is_some_and(|private| private.supervisors[0].server_ends_within(limit))
     }
 
-    /// Starts a private server that has ended once more, on the data that it left. Its addresses stay the same.
+    /// Restarts a private server that has ended, with its existing data and the same URLs.
     ///
     /// # Errors
     ///
-    /// When it doesn't start; the end of the server's own log tells why.
+    /// Fails if the server doesn't start. The error includes the end of its log.
     ///
     /// # Panics
     ///
-    /// When it is not a private server.
+    /// Panics if this process did not start the server.
     pub fn start_again(&mut self) -> io::Result<()> {
         self.start_again_with(&[])
     }
 
-    /// Like [`start_again`](Self::start_again), with more options from now on.
+    /// Like [`start_again`](Self::start_again), but adds options, which also apply to later restarts.
     pub fn start_again_with(&mut self, options: &[&str]) -> io::Result<()> {
         let private = self.private.as_mut().expect("a private server");
         private.restart_commands.serve.extend(options.iter().map(|&option| option.to_owned()));
-        // Of a server that was killed. MySQL takes its process for alive, until the keeper waits for it.
+        // A killed server leaves its lock file behind. MySQL would consider the process in that file alive, because the
+        // old supervisor has not reaped it yet.
         let _ = fs::remove_file(private.folder.path().join("socket.lock"));
         let supervisor = Supervisor::start(&private.folder, &private.restart_commands)?;
         (private.pid, _) = wait_until_up(self.product, &self.url, &supervisor, &private.folder)?;
@@ -171,13 +175,13 @@ pub fn with_scheme(rest: &str) -> String {
     format!("{}://{rest}", std::env::var("TEST_BACKEND").as_deref().unwrap_or("mysql"))
 }
 
-/// The server's process id and version.
+/// Waits until the server responds, and returns its process id and version.
 fn wait_until_up(product: Product, url: &str, supervisor: &Supervisor, folder: &Folder) -> io::Result<(u32, String)> {
     let up = supervisor.server_pid().and_then(|pid| Ok((pid, wait_for_version(url, supervisor)?)));
     up.map_err(|error| with_log(product, error, folder))
 }
 
-/// Asks until the server responds or there is no hope that it will.
+/// Queries the version until the server responds, exits, or exceeds [`START_LIMIT`].
 fn wait_for_version(url: &str, supervisor: &Supervisor) -> io::Result<String> {
     let start = Instant::now();
     loop {
@@ -197,7 +201,7 @@ fn version_at(url: &str) -> Result<String, Box<dyn std::error::Error + Send + Sy
     Ok(diesel::select(diesel::dsl::sql::<Text>("VERSION()")).get_result(&mut conn)?)
 }
 
-/// Must run before the keeper is dropped, which removes the log.
+/// Appends the end of the server's log to `error`. Call this before dropping the supervisor, which removes the log.
 fn with_log(product: Product, error: io::Error, folder: &Folder) -> io::Error {
     let log = fs::read(folder.path().join("log")).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);

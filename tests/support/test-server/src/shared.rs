@@ -5,12 +5,13 @@ use std::{env, process};
 use crate::{Product, Server};
 
 impl Server {
-    /// The one server of this process, started at the first call.
+    /// Returns the server that all tests of this process share. The first call starts it.
     ///
-    /// With `DATABASE_URL` set it is that one, otherwise a private one of the [product wanted](Product::wanted).
+    /// If `DATABASE_URL` is set, that server is used. Otherwise a private server of the [product under
+    /// test](Product::wanted) is started.
     ///
-    /// If there is none, this ends the process with one message that says what to do. A panic would repeat it for each
-    /// test.
+    /// If no server is available, this prints what to do and exits the process. A panic would repeat the message for
+    /// each test.
     pub fn shared() -> &'static Server {
         static SHARED: OnceLock<Server> = OnceLock::new();
         SHARED.get_or_init(|| {
@@ -20,7 +21,7 @@ impl Server {
                 None => Server::start(Product::wanted()).map_err(|error| error.to_string()),
             };
             server.unwrap_or_else(|error| {
-                // The test harness would swallow `eprintln!`.
+                // Write to stderr directly, because the test harness captures `eprintln!`.
                 let _ = writeln!(io::stderr(), "\nerror: {error}");
                 process::exit(1)
             })

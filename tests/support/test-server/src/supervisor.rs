@@ -1,4 +1,4 @@
-//! Keeps a server alive as long as this process, and not an instant longer than it can help.
+//! Runs a server, and kills it as soon as this process ends.
 
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
@@ -11,21 +11,21 @@ use std::{io, thread};
 use crate::commands::Commands;
 use crate::folder::Folder;
 
-/// Making a data folder takes seconds; at load 50, more than two minutes.
+/// Initializing a data folder normally takes seconds, but took more than two minutes at a load average of 50.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// A small shell process that owns one server and its folder.
 ///
-/// It is no thread or `Drop` of this process, because those don't run after `kill -9`. It waits for the end of a pipe
-/// whose other end we hold, then kills the server and removes the folder. It has a process group of its own, so that a
-/// Ctrl-C meant for us doesn't reach it or the server.
+/// A thread or a destructor could not clean up after this process gets `kill -9`. The supervisor reads from a pipe that
+/// this process holds open. When the pipe closes, it kills the server and removes the folder. It runs in its own
+/// process group, so that a Ctrl-C for this process reaches neither the supervisor nor the server.
 pub(crate) struct Supervisor {
     process: Child,
     server: Mutex<Receiver<u32>>,
 }
 
 impl Supervisor {
-    /// Starts the keeper, which is the owner of the folder from here on.
+    /// Starts the supervisor, which is then responsible for removing `folder`.
     pub(crate) fn start(folder: &Folder, commands: &Commands) -> io::Result<Supervisor> {
         let mut process = Command::new("/bin/sh")
             .args(["-c", include_str!("supervisor.sh"), "supervisor"])
@@ -47,14 +47,14 @@ impl Supervisor {
             if let Ok(pid) = line.trim().parse() {
                 let _ = sender.send(pid);
             }
-            // The channel closes when the output does, which is when the server ends.
+            // The output ends when the server exits. Dropping the sender then reports that exit to the receiver.
             let _ = output.read_to_end(&mut Vec::new());
             drop(sender);
         });
         Ok(Supervisor { process, server: Mutex::new(server) })
     }
 
-    /// Waits until the data folder is made, and gives the server's process id.
+    /// Waits until the data folder is initialized, and returns the server's process id.
     pub(crate) fn server_pid(&self) -> io::Result<u32> {
         self.next_event_within(INIT_LIMIT).map_err(|error| match error {
             RecvTimeoutError::Timeout => io::Error::other("making the data folder takes too long"),
@@ -62,12 +62,12 @@ impl Supervisor {
         })
     }
 
-    /// Whether the server ends within this time.
+    /// Waits up to `limit` for the server to exit, and returns whether it has.
     pub(crate) fn server_ends_within(&self, limit: Duration) -> bool {
         self.next_event_within(limit) == Err(RecvTimeoutError::Disconnected)
     }
 
-    /// The keeper's next word: first the server's process id, then that the server has ended.
+    /// Waits for the next event: first the server's process id, and then `Disconnected` when the server has exited.
     fn next_event_within(&self, limit: Duration) -> Result<u32, RecvTimeoutError> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(limit)
     }
@@ -75,12 +75,12 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        // `wait` closes the pipe first.
+        // `wait` first closes the supervisor's standard input, which makes it kill the server and exit.
         let _ = self.process.wait();
     }
 }
 
-/// A command line as the shell reads it.
+/// Joins the words of a command line into one string, quoted for the shell.
 fn quoted(command_line: &[String]) -> String {
     let words = command_line.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")));
     words.collect::<Vec<_>>().join(" ")

@@ -1,10 +1,12 @@
-# Makes and runs the server in $FOLDER for as long as somebody holds the other end of our standard input: a pipe that
-# the kernel closes however that process ends. $INIT and $SERVE are command lines, quoted for the shell.
+# Initializes and runs the server in $FOLDER until standard input is closed. Standard input is a pipe from the test
+# process, so the kernel closes it no matter how that process ends. $INIT and $SERVE are command lines, quoted for the
+# shell.
 #
-# Standard output: the server's process id, then nothing, and its end when the server has ended. (The server holds it as
-# its descriptor 3, to which it never writes.)
+# The script prints only the server's process id. The server keeps the same output open as its descriptor 3 and never
+# writes to it, so the reader sees end-of-file when the server exits.
 
-# A signal may end the waiting, but not what comes after it. (PIPE: nobody may be left to read the process id.)
+# A signal may interrupt the `read` below, but must not prevent the cleanup after it. SIGPIPE occurs if the test process
+# has ended before the process id is printed.
 trap : HUP INT TERM PIPE
 exec 2>>"$FOLDER/log"
 

@@ -1,4 +1,4 @@
-//! Packages that the set-up script unpacked into a folder, down to the C library.
+//! Runs programs from packages that `tests/setup.sh` has unpacked with all their dependencies, including the C library.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -15,7 +15,7 @@ pub(crate) struct Unpacked {
 }
 
 impl Unpacked {
-    /// The folder `name` beside this build's output, unless packages were unpacked into `elsewhere`.
+    /// Looks for unpacked packages in `elsewhere`, if given, and then in the folder `name` in Cargo's target folder.
     pub(crate) fn find(name: &str, elsewhere: Option<PathBuf>) -> Option<Unpacked> {
         let usual = programs::target_folders().map(|target| target.join(name));
         elsewhere.into_iter().chain(usual).find_map(Self::at)
@@ -29,18 +29,17 @@ impl Unpacked {
         Some(Unpacked { root, loader: vec![text(loader), "--library-path".into(), path] })
     }
 
-    /// A program in the folder, as a command line without arguments.
+    /// Returns the command line that runs the unpacked program at `path`, or `None` if there is no such file.
     pub(crate) fn program(&self, path: &str) -> Option<CommandLine> {
         let program = self.path(path);
         program.is_file().then(|| self.loader.iter().cloned().chain([text(program)]).collect())
     }
 
-    /// An option that names something in the folder.
+    /// Returns the option `--name=path`, with `path` resolved inside the unpacked folder.
     pub(crate) fn option(&self, name: &str, path: &str) -> String {
         format!("--{name}={}", text(self.path(path)))
     }
 
-    /// A path in the folder.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.root.join(path)
     }
@@ -50,7 +49,8 @@ fn text(path: PathBuf) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// `lib` and `usr/lib` with their folders per architecture: which of them a package uses has changed over the years.
+/// Returns the library folders that exist under `root`, including the subfolders for an architecture. Packages of
+/// different ages use different ones.
 fn library_folders(root: &Path) -> Vec<PathBuf> {
     ["usr/lib", "lib", "usr/lib64", "lib64"]
         .iter()
@@ -60,7 +60,7 @@ fn library_folders(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// What in this folder has this in its name.
+/// Returns an entry of `folder` whose name contains `part`.
 fn find_entry(folder: &Path, part: &str) -> Option<PathBuf> {
     let mut entries = fs::read_dir(folder).ok()?.flatten();
     entries.find(|entry| entry.file_name().to_string_lossy().contains(part)).map(|entry| entry.path())

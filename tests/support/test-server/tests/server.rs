@@ -1,4 +1,4 @@
-//! A private server is what it says it is, and goes when it should.
+//! Tests that a test server starts with the documented settings, reports failures to start, and is always cleaned up.
 
 mod process;
 
@@ -16,7 +16,7 @@ use diesel::sql_types::Text;
 use process::{ServerProgram, is_alive, signal, wait_until};
 use test_server::{Product, Server};
 
-/// Longer than it takes to make a data folder on a busy machine.
+/// This is longer than it takes to initialize a data folder on a busy machine.
 const INIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// How long a killed server may take to end.
@@ -26,7 +26,7 @@ fn start() -> Server {
     Server::start(Product::wanted()).unwrap()
 }
 
-/// The folder that a server's URL has its socket in.
+/// Returns the server's folder, which contains the socket named in `url`.
 fn folder_in(url: &str) -> PathBuf {
     let (_, socket) = url.split_once("unix_socket=").unwrap();
     Path::new(socket).parent().unwrap().to_owned()
@@ -179,7 +179,8 @@ fn an_unsuitable_temporary_folder_is_not_used() {
 
 #[test]
 fn unreachable_external_server_is_an_error() {
-    // Not a port that was free a moment ago: another test may have it by now.
+    // Use a socket that doesn't exist. An unused port would be unreliable, because another test could start to listen
+    // on it.
     let folder = tempfile::tempdir().unwrap();
     let url = format!("mysql://root@localhost/test?unix_socket={}/socket", folder.path().display());
     assert!(Server::at(&url).is_err());
@@ -202,7 +203,8 @@ fn server_exit_during_startup_returns_an_error_with_the_log() {
     assert!(error.contains("ended at its start") && error.contains("no memory"), "{error}");
 }
 
-/// What is said when MariaDB's two programs do this.
+/// Returns the error output of `test-server` when `mariadb-install-db` and `mariadbd` are replaced by the shell scripts
+/// `init` and `serve`. Also asserts that no folder is left behind.
 fn startup_error_with_fake_mariadb(init: &str, serve: &str) -> String {
     let (programs, parent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for (name, body) in [("mariadb-install-db", init), ("mariadbd", serve)] {
@@ -217,6 +219,7 @@ fn startup_error_with_fake_mariadb(init: &str, serve: &str) -> String {
     error
 }
 
+/// Runs `test-server`, asserts that it fails, and returns its error output.
 fn startup_error(environment: &[(&str, &str)]) -> String {
     let output = ServerProgram::command(environment).stdin(Stdio::null()).output().unwrap();
     assert!(!output.status.success());
@@ -225,7 +228,8 @@ fn startup_error(environment: &[(&str, &str)]) -> String {
 
 #[test]
 fn sigint_to_the_whole_process_group_leaves_no_server_running() {
-    // A Ctrl-C reaches a whole process group; the server must get its SIGKILL and nothing before.
+    // Ctrl-C sends SIGINT to a whole process group. The server must not receive that signal, but must still be killed
+    // by its supervisor.
     let mut command = ServerProgram::command(&[]);
     command.process_group(0);
     let mut program = ServerProgram::spawn(command);

@@ -1,4 +1,6 @@
-//! A relay that chooses among the random challenges with which MariaDB begins a login by ed25519 or PARSEC.
+//! A proxy that controls whether the random challenge of a MariaDB login with ed25519 or PARSEC ends in a zero byte.
+//!
+//! mysql_async drops such a byte, which makes one login in 256 fail. The proxy lets a test avoid or provoke that.
 
 use std::{
     io::{self, Write},
@@ -14,7 +16,8 @@ use test_server::Server;
 
 use crate::{interrupting::read_packet, proxy::address};
 
-/// No challenge that passes it ends in a zero byte, unless the test asks for that.
+/// A proxy that forwards only login challenges that don't end in a zero byte, unless the test calls
+/// [`end_in_zero`](Self::end_in_zero).
 pub struct ChallengeRelay {
     url: String,
     logins: Arc<Logins>,
@@ -23,6 +26,7 @@ pub struct ChallengeRelay {
 #[derive(Default)]
 struct Logins {
     count: AtomicU32,
+    /// Challenges end in a zero byte until `count` reaches this value.
     zero_until: AtomicU32,
 }
 
@@ -57,13 +61,14 @@ impl ChallengeRelay {
         self.logins.count.load(SeqCst)
     }
 
-    /// Lets the next `times` challenges end in a zero byte.
+    /// Makes the next `times` challenges end in a zero byte.
     pub fn end_in_zero(&self, times: u32) {
         self.logins.zero_until.store(self.logins() + times, SeqCst);
     }
 }
 
-/// Repeats the client's first packet on new connections, and returns the first one whose challenge fits.
+/// Replays the client's first packet on new connections until the last byte of the server's challenge agrees with
+/// `ends_in_zero`. Returns that connection.
 fn connect_until_challenge_matches(
     mut client: &TcpStream,
     upstream: SocketAddr,
@@ -79,7 +84,8 @@ fn connect_until_challenge_matches(
         if !is_challenge || response.ends_with(&[0]) == ends_in_zero {
             return client.write_all(&response).map(|()| server);
         }
-        // Unless the server closes each connection first, they could add up to its limit.
+        // Wait for the server to close this connection. Otherwise the discarded ones could add up to its connection
+        // limit.
         server.shutdown(Shutdown::Write)?;
         io::copy(&mut server, &mut io::sink())?;
         server = TcpStream::connect(upstream)?;
@@ -87,6 +93,7 @@ fn connect_until_challenge_matches(
     }
 }
 
+/// Copies everything from `from` to `to`, and then closes `to`.
 fn pump(mut from: &TcpStream, mut to: &TcpStream) {
     let _ = (to.set_nodelay(true), io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both));
 }

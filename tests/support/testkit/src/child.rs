@@ -1,4 +1,4 @@
-//! This very test program, started again as a process of its own.
+//! Runs the current test program again as a child process, and exchanges messages with it.
 
 use std::{
     env,
@@ -7,13 +7,15 @@ use std::{
     process::{ChildStdin, ChildStdout, Command, ExitStatus, Stdio},
 };
 
-/// Its arguments, in the environment: a test harness reads those of the command line.
+/// The environment variable with the child's arguments. They can't go on the command line, which the test harness
+/// parses.
 const ARGUMENTS: &str = "TESTKIT_CHILD_ARGUMENTS";
 const SEPARATOR: char = '\u{1f}';
 
-/// Tells what a child says from what its test harness prints.
+/// Distinguishes the child's messages from the output of its test harness.
 const MESSAGE_PREFIX: &str = "child: ";
 
+/// The parent's handle for a child process. Dropping it kills the child.
 pub struct Child {
     process: std::process::Child,
     input: ChildStdin,
@@ -21,7 +23,8 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts it. `harness`: what the program's test harness is to be told, if it has one.
+    /// Starts the child, which reads `arguments` with [`arguments()`]. `harness` is the command line for the program's
+    /// test harness, if it has one.
     pub fn start(arguments: &[&str], harness: &[&str]) -> Self {
         let mut process = Command::new(env::current_exe().expect("this program"))
             .args(harness.iter().map(OsStr::new))
@@ -35,7 +38,7 @@ impl Child {
         Self { process, input, output }
     }
 
-    /// Waits for the next thing that it says.
+    /// Waits for the next message that the child sends with [`say`]. Panics if the child ends first.
     #[track_caller]
     pub fn hear(&mut self) -> String {
         let mut line = String::new();
@@ -48,7 +51,7 @@ impl Child {
         }
     }
 
-    /// Lets the child continue, which waits for [`go`].
+    /// Lets the child return from its call of [`go`].
     pub fn go(&mut self) {
         self.input.write_all(b"go\n").expect("its input");
     }
@@ -61,7 +64,7 @@ impl Child {
         self.process.wait().expect("its end")
     }
 
-    /// `kill -9`.
+    /// Kills the child with SIGKILL, and waits for it to end.
     pub fn kill(mut self) -> ExitStatus {
         self.process.kill().expect("a process that lives");
         self.wait()
@@ -75,7 +78,8 @@ impl Drop for Child {
     }
 }
 
-/// In a child: the arguments that it was started with. On Linux, it ends with its parent.
+/// Returns the arguments of [`Child::start`] if this process is a child, and `None` otherwise. On Linux, the call also
+/// arranges for the child to be killed when its parent ends.
 pub fn arguments() -> Option<Vec<String>> {
     let arguments = env::var(ARGUMENTS).ok()?;
     #[cfg(target_os = "linux")]
@@ -83,13 +87,13 @@ pub fn arguments() -> Option<Vec<String>> {
     Some(arguments.split(SEPARATOR).map(str::to_owned).collect())
 }
 
-/// In a child: says something to its parent.
+/// Sends a message from the child to its parent, which reads it with [`Child::hear`].
 pub fn say(what: impl std::fmt::Display) {
     println!("{MESSAGE_PREFIX}{what}");
     std::io::stdout().flush().expect("its output");
 }
 
-/// In a child: waits until its parent lets it continue.
+/// Blocks the child until its parent calls [`Child::go`].
 pub fn go() {
     std::io::stdin().read_line(&mut String::new()).expect("its input");
 }

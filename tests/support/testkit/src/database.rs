@@ -1,4 +1,4 @@
-//! A database of its own for a test.
+//! Gives a test its own database on the shared server.
 
 use diesel::{
     connection::SimpleConnection,
@@ -12,11 +12,13 @@ use crate::{
     world::{self, Manager, fresh, number, server},
 };
 
+/// A database on the shared server. Dropping this value drops the database.
 pub struct Database {
     pub name: String,
     pub url: String,
 }
 
+/// Creates an empty database with a unique name.
 pub fn database() -> Database {
     database_named(fresh("own"))
 }

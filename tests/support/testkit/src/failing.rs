@@ -1,4 +1,5 @@
-//! A cached statement that fails. With libmariadb, it hangs when it is executed again.
+//! Helpers to test a cached prepared statement that has failed. With libmariadb, executing such a statement again
+//! hangs.
 
 use std::{
     panic::resume_unwind,
@@ -15,19 +16,20 @@ use crate::{
 
 define_sql_function! { fn exp(x: Double) -> Double; }
 
-/// The server sends the columns of the result and then an overflow, as it does with errors 1205 and 1213.
+/// Executes a statement that fails with an overflow after the server has sent the result's column definitions. A lock
+/// wait timeout (1205) and a deadlock (1213) arrive at the same point.
 pub fn failing_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f64> {
     diesel::select(exp(1000.0)).get_result(conn)
 }
 
-/// Executes the same statement with a value that fits. It returns 1.
+/// Executes the same prepared statement as [`failing_query`], but with a value that doesn't overflow. Returns 1.
 pub fn same_query(conn: &mut impl LoadConnection<Backend = Db>) -> QueryResult<f64> {
     diesel::select(exp(0.0)).get_result(conn)
 }
 
-/// Runs a test on a thread, so that a hang fails it.
+/// Runs `test` on another thread, and panics if it doesn't finish within [`PATIENCE`].
 pub fn assert_no_hang(test: impl FnOnce() + Send + 'static) {
-    // The start of the server is not part of the time limit.
+    // Start the server first, so that its startup doesn't count against the time limit.
     server();
     let (running, ended) = mpsc::channel::<()>();
     let thread = thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! Databases as the releases of this crate left them, from `tests/formats`.
+//! Recreates the tables and rows of earlier releases of diesel-named-lock from `tests/formats`. A release is identified
+//! by its commit hash.
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
@@ -15,7 +16,8 @@ pub fn migrations_of(release: &str) -> FileBasedMigrations {
         .expect("a release")
 }
 
-/// Returns a database that this release has migrated and used. The last token of `report` is 3.
+/// Returns a database with the tables of `release` and some sample rows. The last fencing token of the lock `report` is
+/// 3.
 pub fn database_of(release: &str) -> Database {
     let database = database();
     let mut conn = database.connect();
@@ -24,7 +26,8 @@ pub fn database_of(release: &str) -> Database {
     database
 }
 
-/// Returns every row of both tables, with the columns that all releases have.
+/// Returns every row of `named_lock_fences` and `named_lock_ledger` as text, using only the columns that all releases
+/// have.
 pub fn stored_rows(database: &Database) -> Vec<String> {
     let query = "SELECT CONCAT_WS('|', HEX(name), token) FROM named_lock_fences UNION ALL
                  SELECT HEX(CONCAT_WS('|', job, job_key, runs, started_at, counts_from, ended_at, error, host, process_id,

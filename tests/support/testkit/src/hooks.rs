@@ -1,4 +1,4 @@
-//! Hooks with which a test acts between two statements of the crate.
+//! Diesel instrumentation hooks that let a test observe the crate's statements, or act between two of them.
 
 use std::{
     sync::{
@@ -20,7 +20,7 @@ pub struct Interruptions {
 }
 
 impl Interruptions {
-    /// Starts recording on a connection, whose hook it replaces.
+    /// Starts recording failed statements on `conn`. This replaces the connection's instrumentation.
     pub fn on(conn: &mut impl Connection) -> Self {
         let interruptions = Self { has_failed: Arc::default(), start: Instant::now() };
         interruptions.also_on(conn);
@@ -36,8 +36,8 @@ impl Interruptions {
         });
     }
 
-    /// Returns whether the test should continue because no statement has been interrupted yet. That is the case for at
-    /// most [`SOON`], since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB 10.5.
+    /// Returns whether the test should continue because no statement has been interrupted yet. Returns `false` after
+    /// [`SOON`] in any case, since `KILL QUERY` may never hit a short statement on a busy machine or on MariaDB 10.5.
     pub fn are_awaited(&self) -> bool {
         !self.has_failed.load(Ordering::Relaxed) && self.start.elapsed() < SOON
     }
@@ -50,7 +50,7 @@ impl Interruptions {
     }
 }
 
-/// Returns a hook that calls `act` with the SQL of each statement, before that is sent.
+/// Returns a hook that calls `act` with the SQL of each statement before the statement is sent.
 pub fn before_each_statement(mut act: impl FnMut(&str) + Send + 'static) -> impl Instrumentation {
     move |event: InstrumentationEvent<'_>| {
         if let InstrumentationEvent::StartQuery { query, .. } = event {
@@ -59,7 +59,8 @@ pub fn before_each_statement(mut act: impl FnMut(&str) + Send + 'static) -> impl
     }
 }
 
-/// Returns a hook that calls `act` once, before the statement of this number, from 1, among those that contain `sql`.
+/// Returns a hook that counts the statements that contain `sql`, starting from 1, and calls `act` just before statement
+/// `number` is sent.
 pub fn before_statement(
     mut number: u32,
     sql: &'static str,

@@ -1,4 +1,5 @@
-//! A pool that ignores the mark of a broken connection, as those of `diesel-tracing` and many hand-written managers do.
+//! A pool that reuses connections even if they are marked as broken, as the pools of `diesel-tracing` and of many
+//! hand-written managers do.
 
 use diesel::{
     prelude::*,
@@ -7,6 +8,7 @@ use diesel::{
 
 use crate::{backend::DbConnection, world::Manager};
 
+/// A connection manager whose `has_broken` always returns `false`.
 pub struct IgnoringManager(Manager);
 
 impl ManageConnection for IgnoringManager {
@@ -26,7 +28,7 @@ impl ManageConnection for IgnoringManager {
     }
 }
 
-/// Returns a pool of one connection.
+/// Returns a pool of one connection, which it reuses even if the connection is marked as broken.
 pub fn ignoring_pool(url: &str) -> Pool<IgnoringManager> {
     Pool::builder().max_size(1).build(IgnoringManager(Manager::new(url))).expect("a pool")
 }

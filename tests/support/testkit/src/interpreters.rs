@@ -1,8 +1,9 @@
-//! The interpreters of clients in other languages. Each is `None` unless it is installed with its MySQL driver.
+//! Finds the interpreters for test clients in other languages. Each function returns `None` unless both the interpreter
+//! and its MySQL driver are installed.
 
 use std::{env, path::PathBuf, process::Command};
 
-/// With the packages of `tests/interop/requirements.txt`.
+/// Returns the Python of the virtual environment into which `tests/setup.sh` installs `tests/interop/requirements.txt`.
 pub fn python() -> Option<PathBuf> {
     let test = env::current_exe().expect("a path");
     let target = test.ancestors().nth(3).expect("the folder above `debug/deps`");

@@ -1,5 +1,5 @@
-//! A proxy that lets commands fail as if `KILL QUERY` had interrupted them: as many as a test says, of those whose SQL
-//! contains a text. It can also withhold such a command.
+//! A proxy that makes commands fail as if `KILL QUERY` had interrupted them. A test chooses the commands by a substring
+//! of their SQL, and sets how many of them fail. The proxy can also delay a command.
 
 use std::{
     collections::HashMap,
@@ -17,24 +17,25 @@ use url::Url;
 
 use crate::world::wait_until;
 
+// The first byte of a command packet in the MySQL protocol.
 const QUERY: u8 = 0x03;
 const PREPARE: u8 = 0x16;
 const EXECUTE: u8 = 0x17;
-/// Of a response.
+/// The first byte of an error response.
 const ERROR: u8 = 0xFF;
 
-/// What a client may agree with the server upon.
+/// The capability flag `CLIENT_QUERY_ATTRIBUTES`, which client and server negotiate in the handshake.
 const QUERY_ATTRIBUTES: u32 = 1 << 27;
 
-/// In place of the command, or after it, so that the server's own diagnostics are those of a statement that was
-/// interrupted.
+/// The statement that the proxy sends instead of a command, or after it. The server then raises the error itself, so
+/// the session's diagnostics look like those of an interrupted statement.
 const INTERRUPTED: &str =
     "SIGNAL SQLSTATE '70100' SET MYSQL_ERRNO = 1317, MESSAGE_TEXT = 'Query execution was interrupted'";
 
-/// How often the crate tries a statement before it gives up.
+/// How many times diesel-named-lock tries an interrupted statement before it returns the error.
 pub const ATTEMPTS: u32 = 20;
 
-/// A proxy in front of a server, over TCP, that interrupts commands as `KILL QUERY` would.
+/// A TCP proxy that interrupts commands as `KILL QUERY` would.
 pub struct InterruptingProxy {
     url: String,
     shared: Arc<Shared>,
@@ -42,24 +43,28 @@ pub struct InterruptingProxy {
 
 #[derive(Default)]
 struct Shared {
-    /// Only commands whose SQL contains this.
+    /// The proxy affects only commands whose SQL contains this text.
     sql: Mutex<String>,
     effect: Mutex<Effect>,
+    /// How many more matching commands the proxy will affect.
     remaining: Mutex<u32>,
     interrupted: AtomicU32,
 }
 
+/// What the proxy does with a matching command.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Effect {
     #[default]
     Fails,
+    /// The server executes the command, but the client receives an error.
     FailsAfterwards,
+    /// The command is replaced with `DO 0`, which succeeds and affects no row.
     FindsNoRow,
     IsWithheld,
 }
 
 impl InterruptingProxy {
-    /// A proxy in front of the server of this URL. It interrupts nothing yet.
+    /// Starts a proxy for the server at `tcp_url`. It interrupts nothing until the test asks for that.
     ///
     /// # Panics
     ///
@@ -70,7 +75,7 @@ impl InterruptingProxy {
         let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         url.set_port(Some(listener.local_addr().expect("an address").port())).expect("a port");
-        // Of an encrypted connection, nothing could be interrupted; libmysqlclient encrypts if the server can.
+        // The proxy can't read encrypted commands, and libmysqlclient uses TLS by default if the server supports it.
         url.query_pairs_mut().append_pair("ssl_mode", "disabled");
         let shared = Arc::new(Shared::default());
         let accepting = Arc::clone(&shared);
@@ -85,28 +90,30 @@ impl InterruptingProxy {
         Self { url: url.into(), shared }
     }
 
-    /// The URL of the server by way of the proxy.
+    /// Returns the URL that connects through the proxy.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Interrupts the next `times` commands whose SQL contains `sql`; of an empty text, whatever is sent next.
+    /// Interrupts the next `times` commands whose SQL contains `sql`. An empty `sql` matches any statement.
     pub fn interrupt(&self, times: u32, sql: &str) {
         self.start(times, sql, Effect::Fails);
     }
 
-    /// Interrupts the next command whose SQL contains `sql` after it has taken effect, and before its response.
+    /// Lets the server execute the next command whose SQL contains `sql`, but reports to the client that it was
+    /// interrupted.
     pub fn interrupt_after(&self, sql: &str) {
         self.start(1, sql, Effect::FailsAfterwards);
     }
 
-    /// Lets the next `times` writes whose SQL contains `sql` change no row and report no error, as MariaDB 11.8 may.
+    /// Makes the next `times` writes whose SQL contains `sql` succeed without changing a row. MariaDB 11.8 may respond
+    /// that way to an interrupted write.
     pub fn interrupt_silently(&self, times: u32, sql: &str) {
         self.start(times, sql, Effect::FindsNoRow);
     }
 
-    /// Withholds the next command whose SQL contains `sql` until [`resume`](Self::resume), and waits for it to come.
+    /// Waits for the next command whose SQL contains `sql`, and holds it back until [`resume`](Self::resume) is called.
     pub fn withhold(&self, sql: &str) {
         self.start(1, sql, Effect::IsWithheld);
         wait_until("a command to be withheld", || self.interrupted() > 0);
@@ -117,13 +124,13 @@ impl InterruptingProxy {
         self.interrupt(0, "");
     }
 
-    /// Interrupts no more commands, and keeps the count.
+    /// Stops interrupting commands, without resetting the count of [`interrupted`](Self::interrupted).
     pub(crate) fn stop(&self) {
         *lock(&self.shared.remaining) = 0;
     }
 
     fn start(&self, times: u32, sql: &str, effect: Effect) {
-        // It is held throughout, so that no command meets a mix of old and new settings.
+        // Hold this mutex until all settings are updated, so that no command sees a mix of old and new ones.
         let mut remaining = lock(&self.shared.remaining);
         sql.clone_into(&mut lock(&self.shared.sql));
         *lock(&self.shared.effect) = effect;
@@ -131,7 +138,7 @@ impl InterruptingProxy {
         *remaining = times;
     }
 
-    /// How many of them were interrupted.
+    /// Returns how many commands the proxy has affected since it was last told what to interrupt.
     #[must_use]
     pub fn interrupted(&self) -> u32 {
         self.shared.interrupted.load(Ordering::SeqCst)
@@ -157,8 +164,8 @@ impl Shared {
         capabilities: u32,
         statements: &Statements,
     ) -> io::Result<()> {
-        // What libmysqlclient puts before the SQL, if the server can take it: no attributes (MySQL manual, "Query
-        // Attributes").
+        // If query attributes were negotiated, as libmysqlclient does, each query must begin with a list of them. The
+        // proxy's own queries then send an empty list (MySQL manual, "Query Attributes").
         let mut attributes: &[u8] = &[];
         loop {
             let packet = read_packet(&mut client)?;
@@ -166,7 +173,7 @@ impl Shared {
             if sequence == 1 && payload.len() > 4 && read_u32(payload) & QUERY_ATTRIBUTES & capabilities != 0 {
                 attributes = &[0, 1];
             }
-            // A command begins at sequence 0; before that, the handshake.
+            // A command's first packet has sequence number 0. The client's handshake packets have higher numbers.
             let sql = match payload.first() {
                 Some(&(QUERY | PREPARE)) if sequence == 0 => Some(String::from_utf8_lossy(&payload[1..]).into_owned()),
                 Some(&EXECUTE) if sequence == 0 => lock(&statements.prepared).get(&read_u32(&payload[1..])).cloned(),
@@ -197,6 +204,7 @@ impl Shared {
         }
     }
 
+    /// Returns what to do with a command, and counts it. Returns `None` if the command is to be forwarded unchanged.
     fn effect_on(&self, sql: &str, is_prepare: bool) -> Option<Effect> {
         let mut remaining = lock(&self.remaining);
         let interrupts = (!is_prepare || *lock(&self.effect) == Effect::Fails)
@@ -210,13 +218,15 @@ impl Shared {
     }
 }
 
-/// Those of one connection.
+/// The state of one connection's statements, shared by the threads that forward its commands and its responses.
 #[derive(Default)]
 struct Statements {
-    /// The SQL of what is being prepared, and of what has been.
+    /// The SQL of the statement that is being prepared, until the server responds with its id.
     preparing: Mutex<Option<String>>,
+    /// The SQL of each prepared statement, by its id.
     prepared: Mutex<HashMap<u32, String>>,
-    /// The response to the command that was interrupted after it took effect, up to that to the interruption.
+    /// Set for [`Effect::FailsAfterwards`]. The proxy then discards the server's packets up to the next error, so the
+    /// client never sees the command's real response.
     discards_responses: AtomicBool,
 }
 
@@ -238,18 +248,19 @@ fn pump_responses(mut server: TcpStream, mut client: TcpStream, statements: &Sta
     let _ = client.shutdown(std::net::Shutdown::Both);
 }
 
-/// Forwards the server's greeting, and returns what it is capable of (MySQL source documentation,
+/// Forwards the server's greeting, and returns the capability flags in it (MySQL source documentation,
 /// "Protocol::HandshakeV10").
 fn forward_greeting(server: &mut impl Read, client: &mut impl Write) -> io::Result<u32> {
     let packet = read_packet(server)?;
     client.write_all(&packet)?;
-    // Behind the version's NUL: id, data, filler, the lower half; character set, status, the upper half.
+    // The version string ends with NUL. It is followed by the connection id, authentication data, a filler, the lower
+    // half of the flags, the character set, the status, and the upper half of the flags.
     let version = packet.iter().skip(5).position(|byte| *byte == 0).unwrap_or(0);
     let at = |offset: usize| packet.get(5 + version + 1 + offset).copied().unwrap_or(0);
     Ok(u32::from_le_bytes([at(13), at(14), at(18), at(19)]))
 }
 
-/// With its head.
+/// Reads one packet of the MySQL protocol, and returns it including its four-byte header.
 pub(crate) fn read_packet(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut packet = vec![0; 4];
     stream.read_exact(&mut packet)?;

@@ -1,4 +1,4 @@
-//! What the test programs share.
+//! Helpers that the test programs share. Most tests need only [`world`].
 
 pub mod backend;
 pub mod challenges;

@@ -1,4 +1,4 @@
-//! What was logged: the logger of a test binary keeps records by thread.
+//! Captures log records. They are stored per thread, so that parallel tests don't see each other's records.
 
 use std::{cell::RefCell, sync::Once};
 
@@ -8,6 +8,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record, kv};
 pub struct Entry {
     pub level: Level,
     pub text: String,
+    /// The keys of the record's structured key-value pairs.
     pub keys: Vec<String>,
 }
 
@@ -32,7 +33,7 @@ impl Log for Collector {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // The recipes of the guides log, too.
+        // The example code that the `guides` suite copies from the documentation also logs, so capture its records too.
         if record.target() == "diesel_named_lock" || record.target().starts_with("guides::") {
             let mut keys = Keys(Vec::new());
             record.key_values().visit(&mut keys).unwrap();
@@ -44,7 +45,7 @@ impl Log for Collector {
     fn flush(&self) {}
 }
 
-/// What `work` logs on this thread.
+/// Runs `work`, and returns the records that it logged on this thread.
 pub fn logged(work: impl FnOnce()) -> Vec<Entry> {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| {

@@ -1,4 +1,4 @@
-//! A program as a process, of which a test waits for what it writes and for its end.
+//! Runs a program, and lets a test wait for its output and its exit.
 
 use std::{
     fmt,
@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::world::{PATIENCE, wait_at_most, wait_until};
 
-/// A running program. It is killed when the test is over.
+/// A running program. Dropping this value kills it.
 pub struct Program {
     process: Child,
     pub stdout: Output,
@@ -22,7 +22,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Its standard input is open, and empty until this is dropped.
+    /// Starts `command` and captures its output. Its standard input is an empty pipe that stays open until
+    /// [`close_input`](Self::close_input) is called or this value is dropped.
     pub fn start(command: &mut Command) -> Self {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = pipes.spawn().expect("a program that was built");
@@ -42,7 +43,8 @@ impl Program {
         self.process.stdin = None;
     }
 
-    /// Waits for its end. As a shell has it: 128 and the number of the signal that ended it.
+    /// Waits for the program to exit, and returns its status. If a signal ended it, the status is 128 plus the signal's
+    /// number, as in a shell.
     #[track_caller]
     pub fn status(&mut self) -> i32 {
         self.status_within(PATIENCE)
@@ -60,7 +62,7 @@ impl Program {
     }
 }
 
-/// How a program ended, and all that it wrote.
+/// The exit status and the complete output of a program.
 #[derive(Debug)]
 pub struct Finished {
     pub status: i32,
@@ -69,7 +71,7 @@ pub struct Finished {
 }
 
 impl Program {
-    /// Waits until it has ended, and nobody writes to its output any more.
+    /// Closes the program's input, and waits until the program has exited and every process has closed its output.
     #[track_caller]
     pub fn finish(&mut self) -> Finished {
         self.close_input();
@@ -86,20 +88,20 @@ impl Drop for Program {
     }
 }
 
-/// What was written so far.
+/// The text that a program has written to one stream so far.
 pub struct Output {
     text: Arc<Mutex<String>>,
     reader: JoinHandle<()>,
 }
 
 impl Output {
-    /// Reads until the end, in a thread.
+    /// Starts a thread that reads `source` to its end.
     fn of(mut source: impl Read + Send + 'static) -> Self {
         let text = Arc::new(Mutex::new(String::new()));
         let read = Arc::clone(&text);
         let reader = thread::spawn(move || {
             let mut buffer = [0; 1024];
-            // A terminal ends in an error.
+            // Reading from a closed terminal returns an error instead of end-of-file, so both end the loop.
             while let Ok(count @ 1..) = source.read(&mut buffer) {
                 *read.lock().expect("no panic") += &String::from_utf8_lossy(&buffer[..count]);
             }

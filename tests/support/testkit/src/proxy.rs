@@ -1,4 +1,5 @@
-//! A network between a pool and its server that can be partitioned, closed or reset, and lead to another server.
+//! A TCP proxy that simulates network faults. It can partition, close or reset connections, and send new ones to
+//! another server.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -16,7 +17,7 @@ use test_server::Server;
 
 use crate::world::wait_until;
 
-/// How soon a connection notices what it is to do.
+/// How often a forwarding thread checks whether its connection's [`Mode`] has changed.
 const POLL: Duration = Duration::from_millis(2);
 
 pub struct Proxy {
@@ -31,12 +32,12 @@ struct Shared {
     latency: Duration,
 }
 
-/// One connection through the proxy. Both sockets are closed when both of its pumps have ended.
+/// One connection through the proxy. Its sockets are closed when both of its forwarding threads have ended.
 struct Link {
     client: TcpStream,
     server: TcpStream,
     mode: Mutex<Mode>,
-    /// While it is silent, a request or a response did not get through.
+    /// Whether a request or a response has been held back during the current partition.
     has_withheld: AtomicBool,
     latency: Duration,
 }
@@ -53,7 +54,7 @@ impl Proxy {
         Self::with_latency(server, Duration::ZERO)
     }
 
-    /// Each request and each response is delayed by `latency`.
+    /// Starts a proxy that delays each request and each response by `latency`.
     pub fn with_latency(server: &Server, latency: Duration) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
@@ -72,43 +73,43 @@ impl Proxy {
         Self { url, shared }
     }
 
-    /// The address of the server, as its clients know it.
+    /// Returns the URL that connects through the proxy.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// New connections go to this server.
+    /// Sends new connections to `server`. Existing connections are not affected.
     pub fn lead_to(&self, server: &Server) {
         *lock(&self.shared.upstream) = address(server);
     }
 
-    /// From now on nothing gets through, and nobody is told.
+    /// Stops forwarding on all existing connections, without closing them. New connections still work.
     pub fn partition(&self) {
         self.each(|link| {
-            // What an earlier partition has withheld must not end a wait for this one.
+            // Reset the flag, so that `until_withheld` doesn't return because of an earlier partition.
             link.has_withheld.store(false, Ordering::Relaxed);
             link.set(Mode::Silent);
         });
     }
 
-    /// What was withheld gets through.
+    /// Ends a partition, and delivers the data that was held back.
     pub fn resume(&self) {
         self.each(|link| link.set(Mode::Forward));
     }
 
-    /// Until a request, or the response to one that was in flight, does not get through.
+    /// Waits until the partition has held back a request, or the response to a request that was in flight.
     pub fn until_withheld(&self) {
         wait_until("something to be withheld", || {
             lock(&self.shared.links).iter().any(|link| link.has_withheld.load(Ordering::Relaxed))
         });
     }
 
-    /// Both ends see an orderly close.
+    /// Closes all connections. Both the client and the server see an orderly close.
     pub fn close(&self) {
         self.end(Link::shut_down);
     }
 
-    /// Both ends see a reset.
+    /// Aborts all connections. Both the client and the server see a TCP reset.
     pub fn reset(&self) {
         self.end(|link| {
             for end in [&link.client, &link.server] {
@@ -117,7 +118,8 @@ impl Proxy {
         });
     }
 
-    /// The client sees a close; the server hears nothing, ever, as of a host that lost its power.
+    /// Closes all connections on the client's side only. The server is not notified, as if the client's host had lost
+    /// power.
     pub fn close_the_clients_end_only(&self) {
         self.each(|link| {
             link.set(Mode::Silent);
@@ -130,7 +132,7 @@ impl Proxy {
             how(link);
             link.set(Mode::Ended);
         });
-        // The pumps drop theirs.
+        // The sockets close once the forwarding threads have also dropped their references.
         lock(&self.shared.links).clear();
     }
 
@@ -143,7 +145,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.shared.is_dropped.store(true, Ordering::Relaxed);
         self.close();
-        // Wakes the one who accepts.
+        // Connect once, so that the accepting thread wakes up and exits.
         let port = self.url.rsplit([':', '/']).nth(1).and_then(|port| port.parse().ok()).unwrap_or(0);
         let _ = TcpStream::connect(("127.0.0.1", port));
     }
@@ -152,7 +154,7 @@ impl Drop for Proxy {
 impl Shared {
     fn connect(&self, client: TcpStream) {
         let upstream = *lock(&self.upstream);
-        // Otherwise the client sees a close.
+        // If the server is unreachable, returning drops `client`, which closes its connection.
         let Ok(server) = TcpStream::connect(upstream) else { return };
         for end in [&client, &server] {
             end.set_nodelay(true).expect("TCP_NODELAY");
@@ -178,9 +180,10 @@ impl Link {
         }
     }
 
+    /// Forwards data in one direction, according to the current [`Mode`], until the connection ends.
     fn pump(&self, mut from: &TcpStream, mut to: &TcpStream) {
         let mut buffer = [0; 16 * 1024];
-        // What was read and not yet written; `Some(0)` is the end.
+        // The number of bytes that have been read but not yet written. `Some(0)` means that the stream has ended.
         let mut read = None;
         loop {
             if read.is_none() {
@@ -193,7 +196,7 @@ impl Link {
                     thread::sleep(self.latency);
                 }
             }
-            // Held until it is written, so that nothing gets through after the silence has begun.
+            // Hold the mutex during the write, so that no data gets through after a partition has begun.
             let mut mode = lock(&self.mode);
             match (*mode, read) {
                 (Mode::Ended, _) => return,

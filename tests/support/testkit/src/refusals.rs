@@ -1,4 +1,4 @@
-//! Lets each statement of an operation fail in turn, so that no error can be ignored unnoticed.
+//! Makes each statement of an operation fail in turn, to detect errors that the operation ignores.
 
 use std::{
     iter,
@@ -15,7 +15,8 @@ use diesel::{
 
 use crate::{backend::DbConnection, hooks::before_each_statement, interrupting::InterruptingProxy};
 
-/// Both probes of the statement cache contain this. With a cache, Diesel reports the second but sends the first again.
+/// Both statements with which the crate probes the statement cache contain this text. If the cache is on, Diesel's hook
+/// reports the second statement, but Diesel sends the first one again. So the proxy matches on the common text.
 const PROBE: &str = "@diesel_named_lock_probe";
 
 /// One run of an operation, in which one of its statements fails.
@@ -24,13 +25,18 @@ pub struct Refusal {
     proxy: Arc<InterruptingProxy>,
     /// The statement that fails, counted from 1.
     number: u32,
+    /// How many attempts of that statement fail.
     times: u32,
+    /// Whether the operation got as far as that statement.
     refused: Arc<AtomicBool>,
     autocommit: bool,
 }
 
-/// Returns the runs in which each statement fails once, and at every attempt, with and without autocommit. Each series
-/// ends with a run in which nothing fails. A test that fails has printed the statement last.
+/// Returns one run for each statement of an operation, in which that statement fails.
+///
+/// There are four series of runs: the statement fails either once or at every attempt, and autocommit is either on or
+/// off. Each series ends with a run in which nothing fails. Each run prints its failing statement, so the last such
+/// line in a failed test's output identifies the run.
 pub fn refusals(tcp_url: &str) -> impl Iterator<Item = Refusal> + use<> {
     let proxy = Arc::new(InterruptingProxy::to(tcp_url));
     [(true, 1), (true, u32::MAX), (false, 1), (false, u32::MAX)].into_iter().flat_map(move |(autocommit, times)| {
@@ -64,7 +70,7 @@ impl Refusal {
         conn
     }
 
-    /// Ends the operation: later statements neither count nor fail.
+    /// Marks the end of the operation. Later statements on `conn` are not counted and don't fail.
     pub fn finish(&self, conn: &mut DbConnection) {
         conn.set_instrumentation(None::<Box<dyn Instrumentation>>);
         self.proxy.stop();
@@ -74,6 +80,7 @@ impl Refusal {
         format!("SET autocommit = {}", u8::from(self.autocommit))
     }
 
+    /// Returns a hook that counts statements, and tells the proxy to interrupt the chosen one just before it is sent.
     fn hook(&self) -> impl Instrumentation {
         let (refusal, mut sent) = (self.clone(), 0);
         before_each_statement(move |sql| {

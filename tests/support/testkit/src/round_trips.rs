@@ -1,4 +1,4 @@
-//! What a session has asked its server, counted by the server itself.
+//! Counts a session's round trips, using the server's own status counters.
 
 use diesel::{connection::LoadConnection, prelude::*, sql_query, sql_types::Text};
 
@@ -10,7 +10,8 @@ struct Counter {
     value: String,
 }
 
-/// Statements executed, each of them a round trip; and statements prepared, each one more.
+/// Returns how many statements the session has executed, and how many it has prepared. Each of either kind is one round
+/// trip.
 pub fn statement_counts<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
     (session_status(conn, "Questions"), session_status(conn, "Com_stmt_prepare"))
 }
@@ -20,17 +21,19 @@ pub fn session_status<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str)
     row.value.parse().expect("a number")
 }
 
-/// How many of them `work` adds.
+/// Returns how many statements `work` executes, and how many it prepares.
 pub fn round_trips_of<C: LoadConnection<Backend = Db>>(conn: &mut C, work: impl FnOnce(&mut C)) -> (i64, i64) {
     let first = statement_counts(conn);
     let second = statement_counts(conn);
     work(conn);
     let third = statement_counts(conn);
-    // What the counting itself adds is the same each time.
+    // Reading the counters also runs statements. Subtract that overhead, which is the difference between the first two
+    // readings.
     (third.0 - second.0 - (second.0 - first.0), third.1 - second.1 - (second.1 - first.1))
 }
 
-/// A number that grows with every statement of a session, seen from another one.
+/// Returns a number that increases whenever `session` runs a statement. It is read through another connection, so that
+/// reading it doesn't change it.
 pub fn last_statement(session: u64) -> i64 {
     let query = if is_mysql() {
         format!(

@@ -1,4 +1,5 @@
-//! What every test needs: the server, connections to it, and a second session that looks on.
+//! Helpers that most tests need: the shared server, connections, unique names, waits, and checks of a lock's state from
+//! another session.
 
 use std::{
     io::{self, Write},
@@ -25,25 +26,28 @@ use crate::backend::{Db, DbConnection};
 
 pub type Manager = ConnectionManager<DbConnection>;
 
-/// Enough for whatever the test does not want to wait for.
+/// A generous time limit for something that should happen promptly, such as acquiring a free lock.
 pub const SOON: Duration = Duration::from_secs(20);
 
 /// How long a test waits for one event before it fails. The start of a server must not count against this.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a test waits for what takes minutes on a busy machine: a node that joins its cluster, or a whole example.
+/// How long a test waits for something that can take minutes on a busy machine, such as a node joining its cluster or a
+/// whole example.
 pub const LONG_PATIENCE: Duration = Duration::from_secs(300);
 
-/// For a timer that is not the subject of its test, which ends or fails long before.
+/// A duration for a timer that must not fire during the test. Any test ends or fails long before.
 pub const NEVER: Duration = Duration::from_secs(3600);
 
+/// Returns the server that all tests of this process share. The first call starts it.
 pub fn server() -> &'static Server {
     Server::shared()
 }
 
-/// Reports that this test ends early, for want of something. `tests/run` counts it as skipped.
+/// Reports that the test is skipped because it needs something that is unavailable. The caller must then return.
+/// `tests/run` counts these reports.
 pub fn skip(needs: &str) {
-    // The harness would swallow `eprintln!` in a test that passes.
+    // Write to stderr directly, because the harness hides the `eprintln!` output of a test that passes.
     io::stderr().write_all(format!("SKIPPED: needs {needs}\n").as_bytes()).expect("standard error");
 }
 
@@ -84,7 +88,8 @@ pub fn is_mysql_5_7() -> bool {
     server().version().starts_with("5.7")
 }
 
-/// MariaDB has certificates of its own from 11.4 on, and MySQL in every build from 8.0 on.
+/// Returns whether the shared server supports TLS without configuration. MariaDB generates its own certificates since
+/// 11.4, and every build of MySQL does since 8.0.
 pub fn has_tls() -> bool {
     !["5.7", "10."].iter().any(|old| server().version().starts_with(old))
 }
@@ -93,12 +98,12 @@ pub fn connect() -> DbConnection {
     DbConnection::establish(server().url()).expect("a connection to the test server")
 }
 
-/// A pool of one: whatever a test leaves on its connection, the next checkout meets.
+/// Returns a pool of one connection, so that each checkout sees any state that the previous one left behind.
 pub fn pool_of_one() -> Pool<Manager> {
     Pool::builder().max_size(1).connection_timeout(SOON).build(Manager::new(server().url())).expect("a pool")
 }
 
-/// A lock name, or a table name, that no other test and no other run has.
+/// Returns a name for a lock or a table that begins with `what` and is unique across tests and test runs.
 pub fn fresh(what: &str) -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     static RUN: LazyLock<u64> = LazyLock::new(|| {
@@ -114,16 +119,17 @@ struct Number {
     number: Option<i64>,
 }
 
-/// The one number that a query `SELECT … AS number` returns.
+/// Runs a query of the form `SELECT … AS number`, and returns its single value, or `None` for NULL.
 pub fn number<C: LoadConnection<Backend = Db>>(conn: &mut C, query: &str) -> Option<i64> {
     sql_query(query).get_result::<Number>(conn).unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
+/// Returns the session's `CONNECTION_ID()`.
 pub fn id<C: LoadConnection<Backend = Db>>(conn: &mut C) -> u64 {
     number(conn, "SELECT CONNECTION_ID() AS number").expect("a connection id") as u64
 }
 
-/// `GET_LOCK` by hand, as an application would without this crate.
+/// Calls `GET_LOCK` directly, as an application without diesel-named-lock would.
 pub fn get_lock<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str, seconds: u32) -> Option<i64> {
     let query = format!("SELECT GET_LOCK(?, {seconds}) AS number");
     sql_query(query).bind::<Text, _>(name).get_result::<Number>(conn).expect("GET_LOCK").number
@@ -134,19 +140,20 @@ pub fn release_lock<C: LoadConnection<Backend = Db>>(conn: &mut C, name: &str) -
     sql_query(query).bind::<Text, _>(name).get_result::<Number>(conn).expect("RELEASE_LOCK").number
 }
 
-/// The connection id of who holds the lock, seen from a session of its own.
+/// Returns the connection id of the session that holds the lock. The query runs on a new connection.
 pub fn holder(name: &str) -> Option<u64> {
     let query = "SELECT CAST(IS_USED_LOCK(?) AS SIGNED) AS number";
     let row = sql_query(query).bind::<Text, _>(name).get_result::<Number>(&mut connect()).expect("IS_USED_LOCK");
     row.number.map(|id| id as u64)
 }
 
-/// A session that holds a lock for as long as this lives.
+/// A separate session that holds a lock until this value is dropped.
 pub struct Elsewhere {
     pub conn: DbConnection,
     pub id: u64,
 }
 
+/// Acquires the lock in a new session. Panics if the lock is not free.
 pub fn hold_elsewhere(name: &str) -> Elsewhere {
     let mut conn = connect();
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} is free at first");
@@ -154,24 +161,25 @@ pub fn hold_elsewhere(name: &str) -> Elsewhere {
     Elsewhere { conn, id }
 }
 
-/// From another session, the lock can be had at once.
+/// Asserts that nobody holds the lock, and that a new session can acquire it without waiting.
 #[track_caller]
 pub fn assert_free(name: &str) {
     let mut conn = connect();
     assert_eq!(holder(name), None, "{name} is held");
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} can't be had");
-    // The session may live on for a moment.
+    // Release the lock explicitly, because the session may outlive the dropped connection for a moment.
     release_lock(&mut conn, name);
 }
 
-/// For the ways out on which the session is ended: the lock is free soon after.
+/// Waits until the lock is free. Use this instead of [`assert_free`] if the lock is released by ending its session,
+/// which the server does asynchronously.
 #[track_caller]
 pub fn assert_free_soon(name: &str) {
     wait_until(&format!("{name} to be free"), || holder(name).is_none());
     assert_free(name);
 }
 
-/// The pool gives a connection that works and holds nothing.
+/// Asserts that a connection checked out of `pool` works and doesn't hold the lock `name`.
 #[track_caller]
 pub fn assert_healthy(pool: &Pool<Manager>, name: &str) {
     let mut conn = pool.get().expect("a checkout");
@@ -185,11 +193,13 @@ pub fn begin<C: Connection>(conn: &mut C) -> QueryResult<()> {
     C::TransactionManager::begin_transaction(conn)
 }
 
+/// Kills the session with this connection id.
 pub fn kill(id: u64) {
     let mut conn = connect();
     conn.batch_execute(&format!("KILL {id}")).expect("KILL");
     if is_mysql_5_7() {
-        // A new connection at this moment could keep the session from ending: see docs/deployments.md.
+        // On MySQL 5.7, a killed session may hang if a client connects at that moment (see docs/deployments.md). So
+        // wait for it to end before the test connects again.
         wait_until("the killed session to end", || number(&mut conn, &count_of_sessions(id, "")) == Some(0));
     }
 }
@@ -198,40 +208,44 @@ pub fn kill_query(id: u64) {
     connect().batch_execute(&format!("KILL QUERY {id}")).expect("KILL QUERY");
 }
 
-/// Does `work` while the statements of a session are killed, one after each pause. Another session may take its place.
+/// Runs `work` while another thread sends `KILL QUERY` to `session` after every `pause`. If `work` reconnects, it can
+/// store the new connection id in `session`.
 pub fn while_queries_are_killed<T>(session: &AtomicU64, pause: Duration, work: impl FnOnce() -> T) -> T {
     let (working, done) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
             let mut killer = connect();
             while done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                // The session may be gone.
+                // Ignore errors, because the session may have ended.
                 let _ = killer.batch_execute(&format!("KILL QUERY {}", session.load(Ordering::Relaxed)));
             }
         });
-        // Until its end, also if an assertion fails.
+        // Dropping this sender stops the killing thread, even if `work` panics.
         let _working = working;
         work()
     })
 }
 
+/// Returns whether the server still lists the session with this connection id.
 pub fn is_alive(id: u64) -> bool {
     number(&mut connect(), &count_of_sessions(id, "")) == Some(1)
 }
 
-/// Until the session waits for a named lock.
+/// Waits until the session `id` is waiting for a named lock.
 #[track_caller]
 pub fn wait_until_waiting(id: u64) {
     let mut query = count_of_sessions(id, "User lock");
     if is_mysql_5_7() {
-        // That server also shows this state, for a moment, in the statements that try a lock before the wait.
+        // MySQL 5.7 also shows this state briefly for the statements that try the lock before the actual wait, so
+        // exclude those.
         query += " AND INFO NOT LIKE '%/*M! + 1 */%' AND INFO NOT LIKE '%FIELD(CONNECTION_ID()%'";
     }
     let mut conn = connect();
     wait_until(&format!("connection {id} to wait for a named lock"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Until the server has forgotten the session's last statement, which it does after it has responded.
+/// Waits until the process list shows no statement for the session `id`. The server clears the statement only after it
+/// has sent the response.
 #[track_caller]
 pub fn wait_until_idle(id: u64) {
     let query = format!("{} AND INFO IS NULL AND COMMAND <> 'Busy'", count_of_sessions(id, ""));
@@ -239,7 +253,7 @@ pub fn wait_until_idle(id: u64) {
     wait_until(&format!("connection {id} to be idle"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Until the session executes a prepared statement that matches this regular expression.
+/// Waits until the session `id` is executing a prepared statement that matches the regular expression `pattern`.
 #[track_caller]
 pub fn wait_until_running(id: u64, pattern: &str) {
     // The Performance Schema of MySQL 8.0 lacks the text of prepared statements.
@@ -249,8 +263,8 @@ pub fn wait_until_running(id: u64, pattern: &str) {
     wait_until(&format!("connection {id} to run {pattern}"), || number(&mut conn, &query) == Some(1));
 }
 
-/// Waits until the server has closed a new session that stayed idle for `seconds`. By then, the server's clock has
-/// also counted that time for every session that was idle before.
+/// Opens a session with a `wait_timeout` of `seconds`, and waits until the server closes it. Unlike a sleep, this
+/// proves that the time has passed on the server's clock, for every session that was already idle.
 pub fn outlast_idle_session(seconds: u64) {
     let name = fresh("idle");
     let mut idle = hold_elsewhere(&name);
@@ -258,31 +272,36 @@ pub fn outlast_idle_session(seconds: u64) {
     wait_at_most(Duration::from_secs(seconds) + PATIENCE, "an idle session to end", || holder(&name).is_none());
 }
 
+/// Returns whether the process list shows the session `id` in this `STATE`, such as `User lock`.
 pub fn is_in_state(id: u64, state: &str) -> bool {
     number(&mut connect(), &count_of_sessions(id, state)) == Some(1)
 }
 
-/// The table of sessions: `ID`, `STATE`, `DB`, `INFO`.
+/// Returns the name of the table that lists sessions, with the columns `ID`, `STATE`, `DB` and `INFO`.
 ///
-/// MySQL's other one fails as long as any session runs a statement with a character beyond `utf8mb3`.
+/// On MySQL, querying `information_schema.PROCESSLIST` fails while any session runs a statement with a character
+/// outside `utf8mb3`. So the Performance Schema's table is used where it exists.
 ///
-/// While others read the table, MariaDB may list any session as `Busy`, without `DB` and `INFO`. So await those
-/// columns, and assert on the response that had them.
+/// While other sessions read the table, MariaDB may list any session as `Busy`, without `DB` and `INFO`. So poll until
+/// those columns are present, and assert on that same result.
 pub fn process_list() -> &'static str {
     if is_mysql() && !is_mysql_5_7() { "performance_schema.processlist" } else { "information_schema.PROCESSLIST" }
 }
 
+/// Returns a query that counts the sessions with this id and state. An empty `state` matches any state.
 fn count_of_sessions(id: u64, state: &str) -> String {
     let condition = if state.is_empty() { String::new() } else { format!(" AND STATE = '{state}'") };
     format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {id}{condition}", process_list())
 }
 
+/// Polls `done` until it returns `true`, and panics after [`PATIENCE`]. `what` describes the event in the panic
+/// message.
 #[track_caller]
 pub fn wait_until(what: &str, done: impl FnMut() -> bool) {
     wait_at_most(PATIENCE, what, done);
 }
 
-/// Returns the first value that `find` returns.
+/// Polls `find` until it returns `Some`, and returns that value. Panics after [`PATIENCE`].
 #[track_caller]
 pub fn wait_for_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     let mut found = None;
@@ -293,6 +312,7 @@ pub fn wait_for_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
     found.expect("the wait has ended")
 }
 
+/// Like [`wait_until`], but with the given time limit.
 #[track_caller]
 pub fn wait_at_most(limit: Duration, what: &str, mut done: impl FnMut() -> bool) {
     let mut start = None;
@@ -300,7 +320,7 @@ pub fn wait_at_most(limit: Duration, what: &str, mut done: impl FnMut() -> bool)
         // The time counts from the end of the first check, which may have started the shared server.
         let start = start.get_or_insert_with(Instant::now);
         assert!(start.elapsed() < limit, "waited {limit:?} in vain for {what}");
-        // What takes long anyway is asked more seldom.
+        // Poll less often as the wait gets longer.
         thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)));
     }
 }

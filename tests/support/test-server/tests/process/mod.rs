@@ -1,4 +1,4 @@
-//! Other processes, and the program of this crate as one.
+//! Helpers that run the `test-server` program and send signals to processes.
 
 use std::fmt::Display;
 use std::io::{BufRead, BufReader};
@@ -6,12 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// A process that holds a server; killed on drop.
+/// A running `test-server` program, which owns a database server. Dropping this kills the program.
 pub struct ServerProgram(Child);
 
 impl ServerProgram {
     pub fn command(environment: &[(&str, &str)]) -> Command {
-        // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
+        // Tests that run in the background or under nohup ignore some signals. The program would inherit that, so `env`
+        // restores the default handlers.
         let mut command = Command::new("env");
         command.args(["--default-signal", env!("CARGO_BIN_EXE_test-server")]).envs(environment.iter().copied());
         command
@@ -29,7 +30,7 @@ impl ServerProgram {
         self.0.id()
     }
 
-    /// Waits until its server is up; the server's process id and URL.
+    /// Waits until the program has started its server, and returns the server's process id and URL.
     pub fn server(&mut self) -> (u32, String) {
         let lines = BufReader::new(self.0.stdout.take().unwrap()).lines();
         let lines = lines.take(4).map(Result::unwrap).collect::<Vec<_>>();
@@ -49,7 +50,7 @@ impl Drop for ServerProgram {
     }
 }
 
-/// Sends a signal to a process, or to a process group by its negative number.
+/// Sends a signal to the process `to`. A negative number addresses a process group.
 pub fn signal(name: &str, to: impl Display) {
     assert!(kill(name, to));
 }
@@ -63,7 +64,7 @@ fn kill(name: &str, to: impl Display) -> bool {
     Command::new("/bin/sh").args(["-c", &line]).status().unwrap().success()
 }
 
-/// Looks often until this is so; panics when it isn't by then.
+/// Polls `condition` until it is true, and panics if that takes longer than `limit`.
 #[track_caller]
 pub fn wait_until(limit: Duration, condition: impl Fn() -> bool) {
     let start = Instant::now();

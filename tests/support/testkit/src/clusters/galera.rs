@@ -1,4 +1,4 @@
-//! MariaDB's Galera clusters.
+//! Starts and partitions MariaDB Galera clusters.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -12,12 +12,12 @@ use crate::{
     world::{LONG_PATIENCE, connect, wait_at_most, wait_until},
 };
 
-/// The first node of a cluster, alone.
+/// Starts a cluster that has only one node.
 pub fn first_node() -> Server {
     start_node(low_port(), &[], None)
 }
 
-/// A cluster of three nodes, which the first one has begun.
+/// A Galera cluster of three nodes. The first node bootstraps it.
 pub struct Cluster {
     pub nodes: [Server; 3],
     _basedir: TempDir,
@@ -27,14 +27,14 @@ impl Cluster {
     pub fn start() -> Self {
         let (port, basedir) = (low_port(), basedir());
         let first = start_node(port, &[], Some(basedir.path()));
-        // Two that join at once disturb each other, which takes longer.
+        // The nodes join one after the other, because simultaneous joins interfere with each other and take longer.
         let [second, third] = [(); 2].map(|()| start_node(low_port(), &[port], Some(basedir.path())));
         let cluster = Self { nodes: [first, second, third], _basedir: basedir };
         cluster.wait_for_all();
         cluster
     }
 
-    /// Until each node is one of three in sync.
+    /// Waits until every node is synced and sees a cluster of three.
     #[track_caller]
     pub fn wait_for_all(&self) {
         for conn in &mut self.nodes.each_ref().map(connect_to) {
@@ -45,15 +45,15 @@ impl Cluster {
         }
     }
 
-    /// Stops the others. The first node hears nothing of them any more, and has noticed it.
+    /// Suspends the second and third nodes, and waits until the first node notices that it has lost the majority.
     pub fn isolate_the_first(&self) {
         let [first, others @ ..] = &self.nodes;
         others.iter().for_each(stop);
         wait_until_non_primary(first);
     }
 
-    /// The node and the others hear nothing of each other any more, and both sides have noticed it. Clients reach all
-    /// of them.
+    /// Cuts `node` off from the other two nodes, and waits until both sides have noticed. Clients can still reach every
+    /// node.
     pub fn partition(&self, node: usize) {
         connect_to(&self.nodes[node]).batch_execute("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
         wait_until_non_primary(&self.nodes[node]);
@@ -63,7 +63,7 @@ impl Cluster {
         }
     }
 
-    /// The end of a [partition](Self::partition).
+    /// Ends a [partition](Self::partition), and waits until all nodes are synced.
     pub fn reconnect(&self, node: usize) {
         connect_to(&self.nodes[node]).batch_execute("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=0'").unwrap();
         self.wait_for_all();
@@ -86,6 +86,7 @@ fn status(conn: &mut DbConnection, variable: &str) -> String {
     sql_query(format!("SHOW STATUS LIKE '{variable}'")).get_result::<Status>(conn).expect("a status variable").value
 }
 
+/// Starts a node that listens for cluster traffic on `port`. Without `peers`, it bootstraps a new cluster.
 fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
     let library = galera_library().unwrap_or_else(|error| panic!("{error}"));
     let peers: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -93,10 +94,10 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
         &format!("gmcast.listen_addr=tcp://127.0.0.1:{port}"),
         &format!("ist.recv_addr=127.0.0.1:{}", low_port()),
         "gcache.size=1M",
-        // A node that is started again joins as at first.
+        // A restarted node joins like a new one, instead of recovering its saved view of the cluster.
         "pc.recovery=FALSE",
-        // Otherwise fifteen seconds may pass until silent nodes are missed. With less than this, a busy machine loses
-        // nodes that are well.
+        // With the default timeouts, it can take fifteen seconds to detect an unresponsive node. With shorter timeouts
+        // than these, a busy machine evicts healthy nodes.
         "evs.suspect_timeout=PT5S",
         "evs.inactive_timeout=PT7.5S",
         "evs.install_timeout=PT7.5S",
@@ -116,12 +117,14 @@ fn start_node(port: u16, peers: &[u16], basedir: Option<&Path>) -> Server {
     start(&options.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Where a server looks for the state transfer's script, besides its own messages.
+/// Creates a folder for `--basedir`, in which a server looks for the state transfer script (`bin`) and for its error
+/// messages (`share`).
 fn basedir() -> TempDir {
     let shared_server_variable = |folder: &str| -> String {
         diesel::select(diesel::dsl::sql::<Text>(folder)).get_result(&mut connect()).expect("its name")
     };
-    // A cluster in a `static` is never dropped. What is in this folder is gone with the server.
+    // A cluster in a `static` is never dropped. So create the folder inside the shared server's folder, which is
+    // removed when the process ends.
     let basedir = tempfile::tempdir_in(shared_server_variable("@@tmpdir")).expect("a folder");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/clusters/wsrep_sst_copy");
     fs::create_dir(basedir.path().join("bin")).unwrap();

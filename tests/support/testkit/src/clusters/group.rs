@@ -1,4 +1,4 @@
-//! MySQL's Group Replication groups.
+//! Starts MySQL Group Replication groups.
 
 use diesel::connection::SimpleConnection;
 use test_server::Server;
@@ -12,7 +12,7 @@ pub enum Mode {
     MultiPrimary,
 }
 
-/// A group, which the first member has begun.
+/// Starts a group of `N` members, and waits until all are online. The first member bootstraps the group.
 pub fn start_group<const N: usize>(mode: Mode) -> [Server; N] {
     let ports = [(); N].map(|()| low_port());
     let servers: [Server; N] = side_by_side(|number| start_member(mode, number, &ports));
@@ -53,11 +53,12 @@ fn start_member(mode: Mode, number: usize, ports: &[u16]) -> Server {
         &format!("--group-replication-local-address={}", seeds[number]),
         &format!("--group-replication-group-seeds={}", seeds.join(",")),
     ]);
-    // Its own beginnings are not the group's.
+    // Forget any transactions from this server's own setup, because they are not part of the group's history.
     connect_to(&server).batch_execute("RESET BINARY LOGS AND GTIDS").unwrap();
     server
 }
 
+/// Makes `member` the primary, and waits until it accepts writes.
 pub fn switch_over_to(member: &Server) {
     let mut conn = connect_to(member);
     let switch_over = "SELECT LENGTH(group_replication_set_as_primary(@@server_uuid)) AS number";

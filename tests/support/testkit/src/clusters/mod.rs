@@ -1,4 +1,5 @@
-//! Several servers that are one to their users, but not to a named lock.
+//! Starts, suspends and kills servers, and builds clusters from them. The servers of a cluster share their data, but
+//! not their named locks.
 
 pub mod galera;
 pub mod group;
@@ -18,13 +19,13 @@ use crate::{
 /// The options that start MariaDB without InnoDB.
 pub const WITHOUT_INNODB: &[&str] = &["--skip-innodb", "--default-storage-engine=Aria", "--sql-mode="];
 
-/// A private server.
+/// Starts a separate server of the product under test, with additional command line options.
 pub fn start(options: &[&str]) -> Server {
     let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
     Server::start_with(Product::wanted(), &options).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Starts what these numbers stand for, all at once.
+/// Calls `start` with each index from 0 to `N - 1`, each on its own thread, and returns the results in order.
 pub fn side_by_side<const N: usize, T: Send>(start: impl Fn(usize) -> T + Sync) -> [T; N] {
     thread::scope(|scope| {
         let start = &start;
@@ -37,7 +38,8 @@ pub fn connect_to(server: &Server) -> DbConnection {
     DbConnection::establish(server.url()).expect("a connection")
 }
 
-/// The table of sessions. (That of `world` asks the shared server, which would have to start.)
+/// Returns the name of the table that lists sessions. Unlike [`crate::world::process_list`], this doesn't start the
+/// shared server.
 pub fn process_list() -> &'static str {
     if Product::wanted().is_mariadb() || Product::wanted() == Product::MySql5_7 {
         "information_schema.PROCESSLIST"
@@ -46,7 +48,7 @@ pub fn process_list() -> &'static str {
     }
 }
 
-/// Until any session waits for a named lock there.
+/// Waits until some session on `server` is waiting for a named lock.
 #[track_caller]
 pub fn wait_until_waiting_on(server: &Server) {
     let waits = format!("SELECT COUNT(*) AS number FROM {} WHERE STATE = 'User lock'", process_list());
@@ -54,23 +56,22 @@ pub fn wait_until_waiting_on(server: &Server) {
     wait_until("a section to wait", || number(&mut conn, &waits).is_some_and(|waiting| waiting > 0));
 }
 
-/// To the server's process.
 pub fn signal(server: &Server, signal: Signal) {
     let pid = server.pid().and_then(|pid| Pid::from_raw(pid as i32)).expect("a private server");
     kill_process(pid, signal).expect("a process");
 }
 
-/// Stops the server's process: it responds to no client, and its connections stay open.
+/// Suspends the server with SIGSTOP. It stops responding, but its connections stay open.
 pub fn stop(server: &Server) {
     signal(server, Signal::STOP);
-    // Until one of its threads sees the signal, the others run on.
+    // The server's threads keep running until one of them handles the signal, so wait until all have stopped.
     wait_until("all threads to stop", || has_stopped(server).unwrap_or(false));
 }
 
 fn has_stopped(server: &Server) -> io::Result<bool> {
     for task in fs::read_dir(format!("/proc/{}/task", server.pid().expect("a private server")))? {
         let stat = fs::read_to_string(task?.path().join("stat"))?;
-        // "1234 (its name) T …"
+        // The line looks like `1234 (name) T …`, where the state `T` means stopped.
         if !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T')) {
             return Ok(false);
         }
@@ -78,7 +79,7 @@ fn has_stopped(server: &Server) -> io::Result<bool> {
     Ok(true)
 }
 
-/// A server that was stopped runs on.
+/// Resumes a server that [`stop`] has suspended.
 pub fn resume(server: &Server) {
     signal(server, Signal::CONT);
 }
@@ -88,12 +89,13 @@ pub fn kill_9(server: &Server) {
     assert!(server.ends_within(SOON));
 }
 
-/// A loopback port for what listens rather late: no other test gets it, and no connection that leaves.
+/// Reserves a loopback port for a program that will listen on it later. Neither another test nor an outgoing connection
+/// takes the port in the meantime.
 pub fn low_port() -> u16 {
     free_port().expect("a free port")
 }
 
-/// What is written on the one server arrives at the other.
+/// Asserts that a table created through `one` is replicated to the server of `other`.
 #[track_caller]
 pub fn assert_follows(one: &mut DbConnection, other: &mut DbConnection) {
     let table = fresh("arrives");
@@ -102,6 +104,8 @@ pub fn assert_follows(one: &mut DbConnection, other: &mut DbConnection) {
     wait_until("the second server to follow the first", || number(other, &count) == Some(1));
 }
 
+/// Asserts that both connections can hold the same named lock at once, which shows that their servers don't share
+/// locks.
 #[track_caller]
 pub fn assert_both_grant(one: &mut DbConnection, other: &mut DbConnection) {
     let name = fresh("both");

@@ -1,11 +1,11 @@
-//! The classic: one server that is written to, and others that follow.
+//! Starts a primary server with replicas, using classic asynchronous replication.
 
 use diesel::connection::SimpleConnection;
 use test_server::{Product, Server};
 
 use super::{assert_follows, connect_to, side_by_side, start};
 
-/// The first is the primary. The replicas are read-only.
+/// Starts `N` servers. The first is the primary, and the others are its read-only replicas.
 pub fn primary_and_replicas<const N: usize>() -> [Server; N] {
     let servers: [Server; N] = side_by_side(|number| match number {
         0 => start(&["--server-id=1", "--log-bin=bin"]),
@@ -30,6 +30,7 @@ pub fn primary_and_replicas<const N: usize>() -> [Server; N] {
     servers
 }
 
+/// Stops replication on `replica`, and makes it writable.
 pub fn promote(replica: &Server) {
     let word = if replica.product().is_mariadb() { "SLAVE" } else { "REPLICA" };
     let promote = format!("STOP {word}; RESET {word} ALL; SET GLOBAL read_only = OFF");

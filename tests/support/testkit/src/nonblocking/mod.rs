@@ -1,4 +1,5 @@
-//! Async connections, and pools of them. Observers use blocking connections.
+//! Async connections, pools and helpers. To observe the server from another session, async tests use the blocking
+//! helpers in [`crate::world`].
 
 pub mod polling;
 
@@ -18,14 +19,14 @@ use crate::{
 
 pub type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 
-/// For what is expected to be dropped, or to take its time.
+/// A duration for a sleep or a timeout that should not run out, for example because the test drops the future first.
 pub const LONG: Duration = Duration::from_secs(60);
 
 pub async fn connect() -> AsyncDbConnection {
     AsyncDbConnection::establish(server().tcp_url()).await.expect("an async connection to the test server")
 }
 
-/// A pool of one: whatever a test leaves on its connection, the next checkout meets.
+/// Returns a bb8 pool of at most `size` connections to the shared server.
 pub async fn bb8_of(size: u32) -> bb8::Pool<AsyncDbConnection> {
     let builder = bb8::Pool::builder().max_size(size).connection_timeout(PATIENCE);
     builder.build(Manager::new(server().tcp_url())).await.expect("a pool of bb8")
@@ -41,16 +42,18 @@ pub struct Number {
     number: i64,
 }
 
-/// The one number that a query `SELECT … AS number` returns.
+/// Runs a query of the form `SELECT … AS number`, and returns its single value.
 pub async fn number<C: AsyncConnection<Backend = Db>>(conn: &mut C, query: &str) -> i64 {
     sql_query(query).get_result::<Number>(conn).await.unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
+/// Returns the session's `CONNECTION_ID()`.
 pub async fn id<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> u64 {
     number(conn, "SELECT CONNECTION_ID() AS number").await as u64
 }
 
-/// Polls the future until the condition is true, and drops it.
+/// Polls `future` until `condition` is true, and then drops the future. Panics if the future completes first, or after
+/// [`PATIENCE`]. `what` describes the condition in the panic message.
 pub async fn drop_once<F: Future>(future: F, what: &str, condition: impl Fn() -> bool) {
     let met = async {
         while !condition() {
@@ -68,18 +71,20 @@ pub async fn begin<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> QueryResul
     C::TransactionManager::begin_transaction(conn).await
 }
 
-/// A new table with one column, `n`. It is gone with the server.
+/// Creates a table with one integer column `n`, and returns its name. The table is never dropped.
 pub async fn table<C: AsyncConnection<Backend = Db>>(conn: &mut C) -> String {
     let table = fresh("table");
     conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).await.expect("CREATE TABLE");
     table
 }
 
+/// Waits until `done` returns `true`, while other tasks keep running. Panics after [`PATIENCE`].
 pub async fn until(what: &str, done: impl Fn() -> bool) {
     drop_once(std::future::pending::<()>(), what, done).await;
 }
 
-/// The same cases on bb8 and on deadpool.
+/// For each `name => function(size);`, defines a module `name` with two tests. They call `function` with a bb8 pool and
+/// with a deadpool pool of that size.
 #[macro_export]
 macro_rules! on_either_pool {
     ($($case:ident => $run:ident($size:expr);)*) => {$(

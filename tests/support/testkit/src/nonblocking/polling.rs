@@ -1,4 +1,4 @@
-//! Connections to a database of a test's own, and futures that are dropped half way.
+//! Helpers that open async connections by URL, and that drop a future after a given number of polls.
 
 use std::{
     future::poll_fn,
@@ -19,20 +19,22 @@ pub async fn connect_to(url: &str) -> AsyncDbConnection {
     AsyncDbConnection::establish(&for_the_driver(url)).await.expect("an async connection")
 }
 
-/// A proxy's URL has parameters for the C libraries, and would be by-passed for a socket of the server.
+/// Adapts a URL for mysql_async. Removes the parameters, which are meant for the C client libraries, and stops the
+/// driver from switching to the server's Unix socket, which would bypass a proxy.
 pub fn for_the_driver(url: &str) -> String {
     format!("{}?prefer_socket=false", url.split('?').next().expect("a part before it"))
 }
 
-/// What a pool asks of a connection that comes back.
+/// Returns whether the connection is marked as broken, which a pool checks before it reuses a connection.
 pub fn is_marked(conn: &mut AsyncDbConnection) -> bool {
     <AsyncDbConnection as AsyncConnection>::TransactionManager::is_broken_transaction_manager(conn)
 }
 
-/// Locked for reading while a future is [`polled`].
+/// [`polled`] holds a read lock during each poll, so that [`forward_slowly`] can wait for the poll to end.
 static POLL: RwLock<()> = RwLock::new(());
 
-/// Polls the future whenever it is woken, `times` at most; then drops it.
+/// Polls `future` at most `times` times, once per wake-up. If it is still pending after that, drops it and returns
+/// `None`.
 pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
     let (mut future, mut left) = (pin!(future), times);
     poll_fn(|cx| {
@@ -50,8 +52,9 @@ pub async fn polled<F: Future>(times: u32, future: F) -> Option<F::Output> {
     .await
 }
 
-/// Connects through a proxy that forwards what a poll has sent when that poll is over. So a future that is [`polled`]
-/// waits for each response, even if its thread loses the processor right after a query.
+/// Connects through a proxy that forwards nothing while [`polled`] is polling a future. Each query therefore returns
+/// `Pending` at least once. Without the proxy, the response could arrive within the same poll if the thread were
+/// preempted right after sending the query.
 pub async fn connect_slowly_to(url: &str) -> AsyncDbConnection {
     let mut url = Url::parse(url).expect("a URL");
     let server = (url.host_str().expect("a host").to_owned(), url.port().expect("a port"));
@@ -71,7 +74,7 @@ fn forward_slowly(mut from: TcpStream, mut to: TcpStream) {
     let _ = to.set_nodelay(true);
     let mut bytes = [0; 1 << 16];
     while let Ok(length @ 1..) = from.read(&mut bytes) {
-        // Until the poll that has sent it is over.
+        // Acquiring the write lock waits until no poll is in progress.
         drop(POLL.write());
         if to.write_all(&bytes[..length]).is_err() {
             break;
