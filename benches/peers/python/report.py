@@ -16,8 +16,8 @@ HEAD = """# Benchmarks
 This page shows what a lock costs with this crate, compared with other libraries and with hand-written SQL. The command
 `benches/run` measures everything and writes this page, and `benches/run CASE` prints the tables of one case.
 
-Each timing is the median of several rounds. The column *ratio* compares a row with the first row of its table, round by
-round. The [method](#method) explains the rows, and the percentages in parentheses.
+Except for counts, each value is the median of several rounds. The column *ratio* compares a row with the first row of
+its table, round by round. The [method](#method) describes the setup, and explains the percentages in parentheses.
 
 The results below come from this run:"""
 
@@ -35,15 +35,15 @@ CHART = "![Time of an uncontended blocking section](benchmark.svg)"
 METHOD = f"""## Method
 
 * **The percentage in parentheses** is the spread between the rounds: their interquartile range divided by their median.
-  It describes the ratio. In a table's first row, and in tables without a ratio, it describes the value instead. Counts
-  have no spread.
+  In a table's first row, and in tables without a ratio, it is the spread of the measured value. Elsewhere, it is the
+  spread of the ratio. Counts have no spread.
 * **A result is marked as noisy** if its spread is above {MAX_SPREAD:.0%}, or if other processes used more
   than {MAX_OTHERS} CPUs during the measurement.
 * **Uncontended sections** run on warm connections through the Unix socket, with the client and the server pinned to one
   CPU. Each round measures the rows in a random order. The quorum and the contended cases are not pinned.
 * **Rows marked as bare** send only `GET_LOCK` and `RELEASE_LOCK`, as prepared statements. This crate also checks
   whether the session already holds the lock, and whether the release runs in the same session as the acquire.
-* **The other libraries** reuse their lock object and their connection, and don't use TLS. The exception is PyMySQLLock,
+* **The other libraries** run without TLS. They reuse their lock object and their connection, except for PyMySQLLock,
   which opens a new connection for every acquire.
 * **Network latency** is simulated by a proxy that delays each message.
 * **Instructions** are counted by callgrind, and round trips are counted by the server.
