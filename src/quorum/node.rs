@@ -30,6 +30,7 @@ use crate::{
         connection::AnyConnection,
         retry::{UNKNOWN_VARIABLE, query_with_retry},
     },
+    lock::blocking::section::kill_silently,
     section::{log_line::TARGET, queries::ping},
 };
 
@@ -157,8 +158,8 @@ where
         let (sender, receiver) = mpsc::channel();
         let node = self.clone();
         let spawned = thread::Builder::new().name("named-lock-link".into()).spawn(move || {
-            let conn = node.pool.get_timeout(node.answer_within * 3 / 4);
-            if let Some(response) = conn.ok().and_then(|mut conn| query(&mut conn)) {
+            let Ok(conn) = node.pool.get_timeout(node.answer_within * 3 / 4) else { return };
+            if let Some(response) = query_or_discard(conn, query) {
                 node.note_response();
                 let _ = sender.send(response);
             }
@@ -225,7 +226,7 @@ where
         // `seems_alive` treats a probe that takes `answer_within` as a sign of a dead server. Stop waiting for a
         // connection a little earlier, so that a full pool is not mistaken for a dead server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
-            Ok(mut conn) => Some(ready(ping::<Blocking, _>(&mut conn)).is_ok()),
+            Ok(conn) => Some(query_or_discard(conn, |conn| ready(ping::<Blocking, _>(conn)).ok()).is_some()),
             Err(_) if self.is_pool_exhausted() => None,
             Err(_) => Some(false),
         }
@@ -234,6 +235,16 @@ where
     fn lock(&self) -> MutexGuard<'_, Health> {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Runs `query`, and makes the pool close the connection if that returns `None`. The connection may be dead, and a pool
+/// that does not test its checkouts would otherwise hand it out again and again.
+fn query_or_discard<C: AnyConnection, T>(mut conn: C, query: impl FnOnce(&mut C) -> Option<T>) -> Option<T> {
+    let response = query(&mut conn);
+    if response.is_none() {
+        kill_silently(&mut conn);
+    }
+    response
 }
 
 /// The state of a thread that pings a node until the server responds or the quorum is dropped.

@@ -281,7 +281,11 @@ where
         };
         let server_info = match self.node.server_info(&mut conn) {
             Ok(server_info) => server_info,
-            Err(error) => return failed(error),
+            Err(error) => {
+                // The connection may be dead, and a pool that does not test its checkouts would hand it out again.
+                self.discard(conn);
+                return failed(error);
+            }
         };
         self.node.note_response();
         if let Some(before) = self.node.previous_server(&server_info.id) {

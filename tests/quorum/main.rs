@@ -10,3 +10,4 @@ mod nodes;
 mod refused;
 mod sections;
 mod storm;
+mod untested_checkouts;
