@@ -5,12 +5,12 @@ use testkit::world::*;
 
 use crate::{fixture::*, login::url_of};
 
-fn is_one_of(releases: &[&str]) -> bool {
+fn server_is_one_of(releases: &[&str]) -> bool {
     releases.iter().any(|release| server().version().starts_with(release))
 }
 
 pub fn has_parsec() -> bool {
-    !is_one_of(&["10.", "11.4"])
+    !server_is_one_of(&["10.", "11.4"])
 }
 
 /// Returns how an account is identified, the library with its plugin, and whether the password `right` logs in.
@@ -19,7 +19,11 @@ fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
     if is_mysql() {
         plugins.push(("WITH sha256_password BY 'right'", None, false));
         plugins.push(("WITH auth_socket", Some("PLUGIN auth_socket SONAME 'auth_socket.so'"), false));
-        plugins.extend(is_one_of(&["5.7", "8.0"]).then_some(("WITH mysql_native_password BY 'right'", None, true)));
+        plugins.extend(server_is_one_of(&["5.7", "8.0"]).then_some((
+            "WITH mysql_native_password BY 'right'",
+            None,
+            true,
+        )));
         plugins.extend((!is_mysql_5_7()).then_some(("WITH caching_sha2_password BY 'right'", None, true)));
         return plugins;
     }
@@ -38,7 +42,7 @@ fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
 }
 
 #[test]
-fn with_each_plugin_the_program_logs_in_or_says_why_not() {
+fn each_plugin_either_logs_in_or_reports_why_the_login_failed() {
     let server = private_server();
     let mut root = connect_to(&server);
     for (index, (identified, library, is_supported)) in plugins().into_iter().enumerate() {
@@ -54,7 +58,7 @@ fn with_each_plugin_the_program_logs_in_or_says_why_not() {
             } else {
                 assert_eq!(ran.status, 69, "{identified}, {password}: {}", ran.stderr);
                 let causes = ["denied", "plugin", "password"];
-                assert_one_sentence(&ran.stderr, "no connection to the server");
+                assert_one_message(&ran.stderr, "no connection to the server");
                 assert!(causes.iter().any(|cause| ran.stderr.contains(cause)), "{identified}: {}", ran.stderr);
             }
         }

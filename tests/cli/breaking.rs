@@ -5,7 +5,7 @@ use testkit::world::{assert_free_soon, fresh, hold_elsewhere, holder};
 use crate::{fixture::*, terminal::Terminal};
 
 #[test]
-fn it_asks_first_and_does_nothing_without_a_yes() {
+fn break_asks_for_confirmation_and_kills_the_holder_only_after_a_yes() {
     let name = fresh("asked");
     let elsewhere = hold_elsewhere(&name);
     for response in ["n\n", "\n", "no yes\n", "\u{4}"] {
@@ -28,7 +28,7 @@ fn it_asks_first_and_does_nothing_without_a_yes() {
 }
 
 #[test]
-fn another_holder_than_the_one_that_was_shown_is_spared() {
+fn break_does_not_kill_a_holder_that_acquired_the_lock_during_the_prompt() {
     let name = fresh("spared");
     let shown = hold_elsewhere(&name);
     let (mut terminal, mut program) = Terminal::start(&tool(&["break", &name]));
@@ -43,7 +43,7 @@ fn another_holder_than_the_one_that_was_shown_is_spared() {
 }
 
 #[test]
-fn with_yes_it_does_not_ask() {
+fn break_with_the_yes_option_kills_the_holder_without_asking() {
     let name = fresh("broken");
     let elsewhere = hold_elsewhere(&name);
     let broken = finish(tool(&["break", &name, "--yes"]));
@@ -53,17 +53,17 @@ fn with_yes_it_does_not_ask() {
 }
 
 #[test]
-fn without_a_terminal_and_without_yes_it_is_refused() {
+fn break_without_a_terminal_requires_the_yes_option() {
     let name = fresh("unasked");
     let elsewhere = hold_elsewhere(&name);
     let refused = finish(tool(&["break", &name]));
     assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "run `break` with --yes");
+    assert_one_message(&refused.stderr, "run `break` with --yes");
     assert_eq!(holder(&name), Some(elsewhere.id));
 }
 
 #[test]
-fn a_lock_that_is_free_is_not_broken() {
+fn break_reports_a_free_lock_and_exits_with_1() {
     let name = fresh("free");
     let nothing = finish(tool(&["break", &name, "--yes"]));
     assert_eq!((nothing.status, nothing.stdout), (1, format!("`{name}` is free\n")));

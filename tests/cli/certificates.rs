@@ -60,7 +60,7 @@ impl TlsServer {
 }
 
 #[test]
-fn an_option_file_encrypts_when_it_does_for_the_mariadb_client() {
+fn an_option_file_enables_tls_in_the_same_cases_as_for_the_mariadb_client() {
     let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     for (options, encrypts) in [
         ("[client-server]\nssl-ca=ca.pem", true),
@@ -76,22 +76,22 @@ fn an_option_file_encrypts_when_it_does_for_the_mariadb_client() {
         let both = [server.finish(client, options), server.log_in("", options)];
         assert!(both.iter().all(|login| (login.status == 0) == encrypts), "{options}: {both:?}");
     }
-    assert_one_sentence(&server.log_in("", "").stderr, "ssl_mode=required");
+    assert_one_message(&server.log_in("", "").stderr, "ssl_mode=required");
 }
 
 #[test]
-fn an_option_file_never_weakens_the_url() {
+fn an_option_file_never_weakens_the_tls_settings_of_the_url() {
     let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     for options in ["ssl-mode=DISABLED", "ssl-mode=PREFERRED", "skip-ssl", "ssl"] {
         for query in ["ssl_ca=ca.pem", "ssl_mode=required", "ssl-mode=REQUIRED"] {
             assert_eq!(server.log_in(query, options).stderr, "", "{query}, {options}");
         }
         for query in ["ssl_ca=other.pem", "require_ssl=true", "ssl-mode=VERIFY_IDENTITY"] {
-            assert_one_sentence(&server.log_in(query, options).stderr, "UnknownIssuer");
+            assert_one_message(&server.log_in(query, options).stderr, "UnknownIssuer");
         }
     }
     for (query, options) in [("ssl_ca=ca.pem", "ssl-verify-server-cert"), ("require_ssl=true", "ssl\nssl-ca=ca.pem")] {
-        assert_one_sentence(&server.log_in(query, options).stderr, "not valid for name");
+        assert_one_message(&server.log_in(query, options).stderr, "not valid for name");
     }
     let at_localhost = tool_at("mysql://localhost?ssl_mode=required", &["run", "--defaults-file=my.cnf", "x", "true"]);
     assert_eq!(server.finish(at_localhost, &format!("socket={}", socket(&server.server))).status, 0);
@@ -99,19 +99,19 @@ fn an_option_file_never_weakens_the_url() {
 
 /// After `max_connect_errors` of them, the server would block the host.
 #[test]
-fn verify_ca_breaks_no_handshake() {
+fn verify_ca_connects_without_a_failed_handshake() {
     let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };
     let before = server.failed_handshakes();
     assert_eq!(server.log_in("ssl_mode=verify_ca&ssl_ca=ca.pem", "").status, 0);
     assert_eq!(server.failed_handshakes(), before);
-    assert_one_sentence(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", "").stderr, "UnknownIssuer");
+    assert_one_message(&server.log_in("ssl_mode=verify_ca&ssl_ca=other.pem", "").stderr, "UnknownIssuer");
 }
 
 #[test]
-fn a_certificate_that_is_not_supported_has_a_remedy() {
+fn the_error_for_an_unsupported_certificate_explains_how_to_fix_it() {
     for (certificate, remedy) in [("version_1.pem", "-extfile"), ("ca.pem", "CA:FALSE")] {
         let Some(server) = TlsServer::start(certificate) else { return skip("a server with TLS") };
-        assert_one_sentence(&server.log_in("ssl_ca=ca.pem", "").stderr, remedy);
+        assert_one_message(&server.log_in("ssl_ca=ca.pem", "").stderr, remedy);
     }
     let Some(server) = TlsServer::start("self_signed.pem") else { return skip("a server with TLS") };
     assert_eq!(server.log_in("ssl_ca=self_signed.pem", "").stderr, "");

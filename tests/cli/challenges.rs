@@ -18,7 +18,7 @@ fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
         println!("with {plugin}");
         let server = private_server();
         let mut root = connect_to(&server);
-        let_locks_be_listed(&mut root);
+        enable_lock_listing(&mut root);
         root.batch_execute(&format!(
             "INSTALL SONAME 'auth_{plugin}'; CREATE USER app IDENTIFIED VIA {plugin} USING PASSWORD('right');
              GRANT SELECT, PROCESS ON *.* TO app; DO GET_LOCK('held', 0)"
@@ -30,7 +30,7 @@ fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
 
 /// When this fails with a new driver, the workaround and its line in `deployments.md` can go.
 #[test]
-fn the_driver_alone_fails_such_a_login() {
+fn the_driver_fails_a_login_whose_challenge_ends_in_zero() {
     with_each_plugin(|_, relay, _| {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         relay.end_in_zero(1);
@@ -43,7 +43,7 @@ fn the_driver_alone_fails_such_a_login() {
 }
 
 #[test]
-fn a_first_login_with_a_password_is_retried_once() {
+fn a_failed_first_login_with_a_password_is_retried_once() {
     with_each_plugin(|_, relay, _| {
         for (account, zeros, status, logins) in
             [("app:right", 0, 0, 1), ("app:right", 1, 0, 2), ("app:wrong", 0, 69, 2), ("app", 0, 69, 1)]
@@ -58,7 +58,7 @@ fn a_first_login_with_a_password_is_retried_once() {
 }
 
 #[test]
-fn top_reconnects_each_time_and_gives_up_only_an_outdated_password() {
+fn top_reconnects_despite_zero_challenges_but_stops_sending_an_outdated_password() {
     with_each_plugin(|plugin, relay, mut root| {
         let top = Top::start_with(tool_at(&url_of("app:right", relay.url()), &["top"]), 24);
         // The first screen comes from another connection than the refreshes.
@@ -99,7 +99,7 @@ mod slow {
     use super::*;
 
     #[test]
-    fn a_standby_keeps_probing() {
+    fn a_waiting_run_keeps_probing_despite_zero_challenges() {
         with_each_plugin(|_, relay, root| {
             let mut run = Program::start(&mut tool_at(&url_of("app:right", relay.url()), &["run", "held", "true"]));
             wait_until("the first login", || relay.logins() > 0);

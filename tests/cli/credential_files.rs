@@ -6,7 +6,7 @@ use testkit::{program::Finished, world::server};
 
 use crate::{
     fixture::*,
-    login::{IN_URL, PASSWORD, account, url_of},
+    login::{ENCODED_PASSWORD, PASSWORD, account, url_of},
 };
 
 fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
@@ -15,7 +15,7 @@ fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
     finish(tool_at(url, &["holder", "x", option, file.path().to_str().unwrap()]))
 }
 
-fn as_editors_save(text: &str) -> [Vec<u8>; 7] {
+fn encoding_variants(text: &str) -> [Vec<u8>; 7] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     [
         text.into(),
@@ -29,7 +29,7 @@ fn as_editors_save(text: &str) -> [Vec<u8>; 7] {
 }
 
 #[test]
-fn each_file_works_as_editors_save_it() {
+fn each_kind_of_file_is_read_with_common_encodings_and_line_endings() {
     let (user, tcp) = (account(""), server().tcp_url());
     let port = port(server());
     let options = format!(
@@ -37,7 +37,7 @@ fn each_file_works_as_editors_save_it() {
          [mysqldump]\nuser=other\n"
     );
     let variables = format!(
-        "LOGIN={user}:{IN_URL}\n# café\nTITLE=two words\nexport DATABASE_URL=\"{}\"\n",
+        "LOGIN={user}:{ENCODED_PASSWORD}\n# café\nTITLE=two words\nexport DATABASE_URL=\"{}\"\n",
         url_of("${LOGIN}", tcp)
     );
     for (url, option, text) in [
@@ -45,7 +45,7 @@ fn each_file_works_as_editors_save_it() {
         ("", "--defaults-file", options),
         ("mysql://127.0.0.1:1", "--env-file", variables),
     ] {
-        for content in as_editors_save(&text) {
+        for content in encoding_variants(&text) {
             let free = log_in(url, option, &content);
             assert_eq!(free.stdout, "`x` is free\n", "{}: {}", content.escape_ascii(), free.stderr);
         }
@@ -70,16 +70,16 @@ fn an_option_file_supplies_what_the_url_leaves_out() {
         (r##"ssl-ca="/no\ssuch\\[file];\"#\d""##, r##"/no such\[file];"#\d: No such file"##),
     ] {
         let refused = log_in(server().tcp_url(), "--defaults-file", format!("[client]\n{options}"));
-        assert_one_sentence(&refused.stderr, message);
+        assert_one_message(&refused.stderr, message);
     }
 }
 
 #[test]
-fn a_wrong_file_is_named_and_not_quoted() {
+fn an_unusable_file_is_reported_without_showing_its_secrets() {
     for option in ["--defaults-file", "--env-file"] {
         let refused = finish(tool(&["holder", "x", option, "/no/such/file"]));
         assert_eq!(refused.status, 64);
-        assert_one_sentence(&refused.stderr, "file /no/such/file: No such file");
+        assert_one_message(&refused.stderr, "file /no/such/file: No such file");
     }
     for (option, content, message) in [
         ("--defaults-file", "[mysql]\npassword=secret", "no group [client]"),
@@ -93,13 +93,13 @@ fn a_wrong_file_is_named_and_not_quoted() {
         ("--env-file", "D\0A\0", "save it as UTF-8"),
     ] {
         let refused = log_in("", option, content);
-        assert_one_sentence(&refused.stderr, message);
+        assert_one_message(&refused.stderr, message);
         assert!(refused.status == 64 && !refused.stderr.contains("secret"), "{refused:?}");
     }
 }
 
 #[test]
-fn other_lines_of_an_env_file_do_not_hide_the_url() {
+fn unusual_lines_in_an_env_file_do_not_prevent_reading_the_url() {
     for other in [
         "TITLE=Bob's shop",
         "; don't edit",
@@ -128,26 +128,26 @@ fn an_env_file_expands_variables_as_a_shell_does() {
     ] {
         let content = format!("EMPTY=\nexport DB_NAME=shop\nDATABASE_URL=mysql://localhost?socket=/none/{value}\n");
         let socket = finish(shell(&format!("{content}printf %s ${{DATABASE_URL#*=}}"))).stdout;
-        assert_one_sentence(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
+        assert_one_message(&log_in("", "--env-file", content).stderr, &format!("the server at {socket}: "));
     }
 }
 
 #[test]
-fn a_password_in_place_of_its_file_is_not_repeated() {
+fn a_password_given_as_the_password_file_is_not_echoed() {
     for argument in ["secret", "/no/such/secret", "/etc/passwd/secret", &"secret".repeat(50)] {
         let refused = finish(tool(&["holder", "x", "--password-file", argument]));
         assert_eq!(refused.status, 64);
-        assert_one_sentence(&refused.stderr, "can't read the file given to --password-file");
+        assert_one_message(&refused.stderr, "can't read the file given to --password-file");
         assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
     }
 }
 
 #[test]
-fn a_url_in_place_of_a_path_is_not_repeated() {
+fn a_url_given_as_a_file_path_is_not_echoed() {
     for option in ["--env-file", "--defaults-file", "--password-file"] {
         let refused = finish(tool(&["holder", "x", option, "mysql://app:secret@127.0.0.1/shop"]));
         assert_eq!(refused.status, 64);
-        assert_one_sentence(&refused.stderr, "must be a path");
+        assert_one_message(&refused.stderr, "must be a path");
         assert!(!refused.stderr.contains("secret"), "{}", refused.stderr);
     }
 }

@@ -10,7 +10,7 @@ use testkit::{
 use crate::fixture::*;
 
 /// The commands that need a server, with what else they need.
-const ON_SERVER: [&[&str]; 5] = [
+const SERVER_COMMANDS: [&[&str]; 5] = [
     &["list"],
     &["holder", "x"],
     &["break", "x", "--yes"],
@@ -19,12 +19,12 @@ const ON_SERVER: [&[&str]; 5] = [
 ];
 
 #[test]
-fn without_a_url_every_command_is_refused_with_a_sentence_and_no_server_is_started() {
-    for arguments in ON_SERVER {
+fn commands_that_need_a_server_fail_with_a_message_if_no_url_is_given() {
+    for arguments in SERVER_COMMANDS {
         for command in [bare_tool(arguments), tool_at("", arguments)] {
             let refused = finish(command);
             assert_eq!((refused.status, &*refused.stdout), (64, ""), "{arguments:?}");
-            assert_one_sentence(&refused.stderr, "no server is named: give --url, or set DATABASE_URL");
+            assert_one_message(&refused.stderr, "no server is named: give --url, or set DATABASE_URL");
         }
     }
     let refused = finish(bare_tool(&["doctor"]));
@@ -33,7 +33,7 @@ fn without_a_url_every_command_is_refused_with_a_sentence_and_no_server_is_start
 }
 
 #[test]
-fn of_two_runs_at_once_one_runs_and_the_other_has_its_own_status() {
+fn a_second_run_with_no_wait_exits_with_75_while_the_first_is_running() {
     let name = fresh("at_once");
     let arguments = |script| {
         ["run", "--url", server().url(), "-n", "--name", &name, "--", "/bin/sh", "-c", script].map(str::to_owned)
@@ -46,7 +46,7 @@ fn of_two_runs_at_once_one_runs_and_the_other_has_its_own_status() {
     first.stdout.wait_for("ready\n");
     let second = start("echo ran").finish();
     assert_eq!((second.status, &*second.stdout), (75, ""));
-    assert_one_sentence(&second.stderr, "was not free");
+    assert_one_message(&second.stderr, "was not free");
     first.close_input();
     assert_eq!(first.status(), 0);
     assert_free(&name);
@@ -70,7 +70,7 @@ fn help_needs_neither_a_server_nor_a_terminal() {
 }
 
 #[test]
-fn a_wrong_command_line_has_the_status_of_sysexits_and_for_a_monitor_that_of_unknown() {
+fn a_usage_error_exits_with_64_or_with_3_for_doctor() {
     for (arguments, expected) in
         [(&["no-such-command"][..], 64), (&[], 64), (&["list", "--wrong"], 64), (&["doctor", "--wrong"], 3)]
     {
@@ -84,11 +84,11 @@ fn a_wrong_command_line_has_the_status_of_sysexits_and_for_a_monitor_that_of_unk
 fn top_is_refused_without_a_terminal() {
     let refused = finish(tool(&["top"]));
     assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "`top` needs a terminal");
+    assert_one_message(&refused.stderr, "`top` needs a terminal");
 }
 
 #[test]
-fn a_host_that_loses_can_be_silent() {
+fn a_busy_lock_is_not_reported_with_quiet_or_a_conflict_exit_code_of_0() {
     let name = fresh("silent");
     let _elsewhere = hold_elsewhere(&name);
     for (option, status) in [("-E0", 0), ("-q", 75)] {
@@ -99,7 +99,7 @@ fn a_host_that_loses_can_be_silent() {
 }
 
 #[test]
-fn a_wait_with_a_limit_outlasts_a_restart_of_the_server() {
+fn a_wait_with_a_timeout_survives_a_server_restart() {
     let mut server = private_server();
     let (url, mut holder) = (server.tcp_url().to_owned(), connect_to(&server));
     let start =
@@ -113,10 +113,10 @@ fn a_wait_with_a_limit_outlasts_a_restart_of_the_server() {
 
     let broken = endless.finish();
     assert_eq!(broken.status, 69);
-    assert_one_sentence(&broken.stderr, "the connection to the server broke while waiting for `x`");
+    assert_one_message(&broken.stderr, "the connection to the server broke while waiting for `x`");
     let too_short = start(&["-w", "0.3", "-E", "0"]).finish();
     assert_eq!(too_short.status, 69);
-    assert_one_sentence(&too_short.stderr, "no connection to the server");
+    assert_one_message(&too_short.stderr, "no connection to the server");
     let late = start(&["-w", "5m", "--verbose"]);
     late.stderr.wait_for("retrying");
 

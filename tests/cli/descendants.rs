@@ -60,7 +60,7 @@ fn await_ping(proxy: &Proxy) {
 }
 
 #[test]
-fn what_a_stopped_command_leaves_running_gets_term_and_the_lock_is_released_last() {
+fn processes_left_by_a_stopped_command_get_sigterm_and_end_before_the_release() {
     for (signal, script) in [
         (Signal::TERM, "./job"),
         (Signal::HUP, "./job"),
@@ -80,7 +80,7 @@ fn what_a_stopped_command_leaves_running_gets_term_and_the_lock_is_released_last
 }
 
 #[test]
-fn after_a_loss_all_descendants_get_term_and_time_to_clean_up() {
+fn after_the_lock_is_lost_descendants_get_sigterm_and_time_to_clean_up() {
     let name = fresh("grace");
     let (mut program, _) = start(&name, &["-q", "-E", "0", "--grace", "1h", "--idle-limit", "1h", "./job"]);
     kill(holder(&name).unwrap());
@@ -91,7 +91,7 @@ fn after_a_loss_all_descendants_get_term_and_time_to_clean_up() {
 }
 
 #[test]
-fn after_a_loss_whatever_survives_term_is_killed() {
+fn after_the_lock_is_lost_processes_that_survive_sigterm_are_killed() {
     let runs = [
         &["--on-loss", "kill", "./job"][..],
         &["--grace", "0.1", "./job"],
@@ -121,7 +121,7 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 }
 
 #[test]
-fn a_host_that_vanishes_kills_its_work_before_it_loses_the_lock() {
+fn a_partitioned_host_kills_its_command_before_the_server_frees_the_lock() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
     // The work is killed a sixth of the idle limit before the lock is free, which must be enough on a busy machine.
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "30", "--grace", "1h", "./job"]);
@@ -151,7 +151,7 @@ fn the_idle_limit_is_a_minute_by_default() {
 }
 
 #[test]
-fn after_kill_9_the_lock_is_still_kept_alive_and_a_loss_still_stops_the_work() {
+fn after_kill_9_of_the_launcher_pings_continue_and_a_lost_lock_still_stops_the_command() {
     let (name, proxy) = (fresh("kill_9"), Proxy::to(server()));
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--on-loss", "kill", "./job"]);
     program.signal(Signal::KILL);
@@ -163,7 +163,7 @@ fn after_kill_9_the_lock_is_still_kept_alive_and_a_loss_still_stops_the_work() {
 }
 
 #[test]
-fn kill_9_of_the_process_group_leaves_no_work_in_another_group() {
+fn kill_9_of_the_process_group_stops_descendants_in_other_groups_before_the_release() {
     let script =
         "exec setsid named-lock run $0 --grace 1h -c \"echo 'group=$$;' supervisor=\\$PPID\\;; setsid ./step; :\"";
     let name = fresh("group");
@@ -178,7 +178,7 @@ fn kill_9_of_the_process_group_leaves_no_work_in_another_group() {
 }
 
 #[test]
-fn kill_9_of_the_supervisor_kills_the_work_and_nothing_else() {
+fn kill_9_of_the_supervisor_kills_the_command_but_no_unrelated_process() {
     let script = r#"sleep 240 & echo "other=$!;"; exec named-lock run $0 -c 'echo "supervisor=$PPID;"; ./job'"#;
     let mut program = Program::start(shell(script).arg(fresh("supervisor")));
     let [other, supervisor, step] = ["other", "supervisor", "step"].map(|label| pid(&program, label));
@@ -200,7 +200,7 @@ fn a_run_that_is_killed_while_it_waits_never_starts() {
 }
 
 #[test]
-fn a_command_keeps_its_terminal_and_after_ctrl_z_its_lock() {
+fn a_command_suspended_with_ctrl_z_keeps_its_lock_and_its_terminal() {
     let (name, proxy) = (fresh("suspended"), Proxy::to(server()));
     let script = r#"set -m; named-lock run $0 -c 'echo "job=$$;"; read line </dev/tty; echo "got $line"'
                     echo "suspended with $?"; read line; fg"#;
@@ -231,7 +231,7 @@ fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
 }
 
 #[test]
-fn ctrl_c_also_ends_background_jobs_which_ignore_it() {
+fn ctrl_c_also_ends_background_jobs_that_ignore_sigint() {
     let script = r#"trap 'read line; exit 1' INT; echo "supervisor=$PPID;"; ./step & wait"#;
     let (mut terminal, mut program) =
         Terminal::start(&tool(&["run", &fresh("background"), "--grace", "0", "-c", script]));
@@ -275,7 +275,7 @@ fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the
 }
 
 #[test]
-fn other_signals_go_to_the_command_alone() {
+fn usr1_usr2_alrm_and_winch_are_forwarded_to_the_command_but_not_to_its_children() {
     let script = r#"for s in USR1 USR2 ALRM WINCH; do trap "echo got $s" $s; done
                     ./step & while kill -0 $!; do sleep 0.05; done"#;
     let (mut program, step) = start(&fresh("usr1"), &["-c", script]);
@@ -291,7 +291,7 @@ fn other_signals_go_to_the_command_alone() {
 }
 
 #[test]
-fn a_daemon_survives_a_normal_end() {
+fn a_background_process_keeps_running_after_the_command_exits_by_itself() {
     for status in [0, 3] {
         let name = fresh("daemon");
         let (mut program, step) = start(&name, &["--grace", "0", "-c", &format!("./step & exit {status}")]);
@@ -303,7 +303,7 @@ fn a_daemon_survives_a_normal_end() {
 }
 
 #[test]
-fn the_first_process_of_a_container_reaps_orphans() {
+fn run_reaps_orphans_as_the_first_process_of_a_container() {
     let Some(mut container) = container() else { return skip("user namespaces") };
     // A zombie can still be signalled. One is a descendant of the command, and one is not.
     let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
@@ -313,11 +313,11 @@ fn the_first_process_of_a_container_reaps_orphans() {
 }
 
 #[test]
-fn a_command_that_exceeds_its_time_is_stopped_with_its_descendants() {
+fn a_command_that_exceeds_max_time_is_stopped_with_its_descendants() {
     let name = fresh("slow");
     let script = "trap '' TERM; sleep 300 | cat";
     let ended = finish(tool(&["run", "-q", &name, "--max-time", "0.3", "--grace", "0.1", "-c", script]));
     assert_eq!(ended.status, 124);
-    assert_one_sentence(&ended.stderr, "was stopped after 300ms (--max-time)");
+    assert_one_message(&ended.stderr, "was stopped after 300ms (--max-time)");
     assert_free(&name);
 }

@@ -8,7 +8,7 @@ use crate::fixture::*;
 
 /// Exit status, first word, and the same in JSON.
 #[track_caller]
-fn assert_says(server: &Server, status: i32, word: &str) {
+fn assert_doctor_reports(server: &Server, status: i32, word: &str) {
     let text = finish(tool_at(server.url(), &["doctor"]));
     assert_eq!((text.status, &*text.stderr), (status, ""), "{}", text.stdout);
     let first = format!("{word}: {} {}\n", server.product(), server.version());
@@ -25,17 +25,17 @@ fn assert_says(server: &Server, status: i32, word: &str) {
 }
 
 #[test]
-fn its_status_is_what_the_worst_finding_is_to_a_monitor() {
+fn the_exit_status_reflects_the_most_severe_finding() {
     let server = private_server();
-    assert_says(&server, 0, "OK");
+    assert_doctor_reports(&server, 0, "OK");
     connect_to(&server).batch_execute("SET GLOBAL wait_timeout = 60").expect("an account of its own");
-    assert_says(&server, 1, "WARNING");
+    assert_doctor_reports(&server, 1, "WARNING");
     connect_to(&server).batch_execute("SET GLOBAL read_only = ON").expect("an account of its own");
-    assert_says(&server, 2, "CRITICAL");
+    assert_doctor_reports(&server, 2, "CRITICAL");
 }
 
 #[test]
-fn a_server_that_does_not_respond_is_unknown() {
+fn an_unreachable_server_is_reported_as_unknown() {
     let nowhere = "mysql://nobody@127.0.0.1:1/nowhere";
     let text = finish(tool_at(nowhere, &["doctor"]));
     assert_eq!((text.status, &*text.stderr), (3, ""));
@@ -49,7 +49,7 @@ fn a_server_that_does_not_respond_is_unknown() {
 }
 
 #[test]
-fn whether_the_server_lists_its_locks_is_told_and_is_no_trouble() {
+fn the_json_output_has_a_list_error_only_if_the_server_cannot_list_locks() {
     let server = private_server();
     let error = |server: &Server| {
         let json = finish(tool_at(server.url(), &["doctor", "--json"])).stdout;
@@ -58,6 +58,6 @@ fn whether_the_server_lists_its_locks_is_told_and_is_no_trouble() {
     if server.product().is_mariadb() {
         assert!(error(&server).as_str().expect("a text").contains("INSTALL SONAME"));
     }
-    let_locks_be_listed(&mut connect_to(&server));
+    enable_lock_listing(&mut connect_to(&server));
     assert_eq!(error(&server), Value::Null);
 }

@@ -25,7 +25,7 @@ fn rows(name: &str) -> Vec<String> {
     of_family.map(|row| row.split_whitespace().take(4).collect::<Vec<_>>().join(" ").to_lowercase()).collect()
 }
 
-fn in_json(name: &str) -> Value {
+fn family_json(name: &str) -> Value {
     listing_server();
     let list = finish(tool(&["list", "--json"]));
     assert_eq!((list.status, &*list.stderr), (0, ""));
@@ -49,13 +49,13 @@ fn permits_are_listed_together_with_the_first_in_line() {
     let mut waits = testkit::program::Program::start(&mut waits);
     let mut first = 0;
     wait_until("the first in line to be listed", || {
-        let listed = in_json(&name);
+        let listed = family_json(&name);
         first = listed["first_in_line"]["session"]["connection_id"].as_u64().unwrap_or_default();
         first != 0
     });
     assert_eq!(rows(&name), [&held[..], &[format!("{name}:permit#wait first {first} root")]].concat());
 
-    let family = in_json(&name);
+    let family = family_json(&name);
     assert_eq!(family["kind"], "permits");
     assert_eq!(family["holders"].as_array().map(Vec::len), Some(2));
     let holder = &family["holders"][1];
@@ -68,7 +68,7 @@ fn permits_are_listed_together_with_the_first_in_line() {
 }
 
 #[test]
-fn those_that_share_a_lock_are_listed_and_one_that_has_it_exclusively_once() {
+fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
     let name = fresh("index");
     let lock = SharedLock::new(&name).unwrap();
     let ((one, _one), (two, _two)) = (hold(lock.shared()), hold(lock.shared()));
@@ -77,7 +77,7 @@ fn those_that_share_a_lock_are_listed_and_one_that_has_it_exclusively_once() {
     drop((_one, _two));
     let (alone, _alone) = hold(lock.exclusive());
     assert_eq!(rows(&name), [format!("{name}:shared#wait exclusive {alone} root")]);
-    let family = in_json(&name);
+    let family = family_json(&name);
     assert_eq!((&family["kind"], &family["first_in_line"]), (&"shared".into(), &Value::Null));
     assert_eq!(family["holders"].as_array().map(Vec::len), Some(1));
     assert_eq!(family["holders"][0]["exclusive"], true);
@@ -85,39 +85,39 @@ fn those_that_share_a_lock_are_listed_and_one_that_has_it_exclusively_once() {
 
 /// Also MySQL's list, which has lower case.
 #[test]
-fn the_name_that_is_listed_is_one_for_holder_and_break() {
+fn holder_and_break_accept_the_listed_name_of_a_permit() {
     let name = fresh("Broken");
     let permits = Permits::new(&name, 2).unwrap();
     let ((one, kept), (two, broken)) = (hold(permits.permit()), hold(permits.permit()));
-    let listed = in_json(&name)["holders"][1]["lock"].as_str().expect("a name").to_owned();
+    let listed = family_json(&name)["holders"][1]["lock"].as_str().expect("a name").to_owned();
     assert_eq!(listed.to_lowercase(), format!("{name}:permit#2").to_lowercase());
-    let told = finish(tool(&["holder", &listed]));
-    assert_eq!(told.status, 0);
-    assert!(told.stdout.starts_with(&format!("connection {two} (root@")), "{}", told.stdout);
+    let output = finish(tool(&["holder", &listed]));
+    assert_eq!(output.status, 0);
+    assert!(output.stdout.starts_with(&format!("connection {two} (root@")), "{}", output.stdout);
     let killed = finish(tool(&["break", &listed, "--yes"]));
     assert_eq!((killed.status, &*killed.stderr), (0, ""));
     assert!(killed.stdout.starts_with(&format!("killed connection {two} (root@")), "{}", killed.stdout);
     assert_free_soon(&format!("{name}:permit#2"));
     broken.release().map(drop).unwrap_err();
-    let told = finish(tool(&["holder", &format!("{name}:permit#1")]));
-    assert!(told.stdout.starts_with(&format!("connection {one} (root@")), "{}", told.stdout);
+    let output = finish(tool(&["holder", &format!("{name}:permit#1")]));
+    assert!(output.stdout.starts_with(&format!("connection {one} (root@")), "{}", output.stdout);
     kept.release().unwrap();
     assert_free(&format!("{name}:permit#1"));
 }
 
 #[test]
-fn holder_and_break_say_so_if_the_permits_or_the_shared_lock_of_a_free_name_are_held() {
+fn holder_and_break_on_a_free_name_mention_held_permits_and_shared_locks_of_that_name() {
     let name = fresh("several");
     let ((one, _one), (two, _two)) =
         (hold(Permits::new(&name, 2).unwrap().permit()), hold(SharedLock::new(&name).unwrap().shared()));
     for arguments in [&["holder", &name][..], &["holder", &format!("{name}:permit")], &["break", &name, "--yes"]] {
-        let told = finish(tool(arguments));
-        assert_eq!((told.status, &*told.stderr), (1, ""));
+        let output = finish(tool(arguments));
+        assert_eq!((output.status, &*output.stderr), (1, ""));
         for (what, session) in
             [(format!("permits of `{name}` are"), one), (format!("the shared lock `{name}` is"), two)]
         {
             let part = format!("; {what} held by connection {session} (");
-            assert!(told.stdout.contains(&part), "{}", told.stdout);
+            assert!(output.stdout.contains(&part), "{}", output.stdout);
         }
     }
 }

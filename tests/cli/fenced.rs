@@ -9,14 +9,14 @@ use testkit::{
 use crate::fixture::*;
 
 fn run(database: &Database, name: &str, options: &[&str]) -> Finished {
-    let shows = ["--", "sh", "-c", "echo token ${NAMED_LOCK_TOKEN-none}"];
-    let mut command = tool_at(&database.url, &[&["run", "--name", name], options, &shows].concat());
+    let print_token = ["--", "sh", "-c", "echo token ${NAMED_LOCK_TOKEN-none}"];
+    let mut command = tool_at(&database.url, &[&["run", "--name", name], options, &print_token].concat());
     command.env("NAMED_LOCK_TOKEN", "of somebody else");
     finish(command)
 }
 
 #[test]
-fn the_command_gets_a_token_that_grows_and_without_the_option_none() {
+fn the_command_gets_an_increasing_token_only_with_the_fenced_option() {
     let (database, name) = (database(), fresh("fenced"));
     init(&database, &["--fence"]);
     for expected in ["token 1\n", "token 2\n"] {
@@ -31,6 +31,6 @@ fn without_the_table_the_command_does_not_run_and_the_lock_is_free() {
     let (database, name) = (database(), fresh("unfenced"));
     let refused = run(&database, &name, &["--fenced"]);
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
-    assert_one_sentence(&refused.stderr, "run `named-lock init --apply`");
+    assert_one_message(&refused.stderr, "run `named-lock init --apply`");
     assert_free(&name);
 }

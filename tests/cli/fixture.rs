@@ -69,7 +69,7 @@ pub fn finish(mut command: Command) -> Finished {
 
 /// One line, by this program, and no panic.
 #[track_caller]
-pub fn assert_one_sentence(stderr: &str, part: &str) {
+pub fn assert_one_message(stderr: &str, part: &str) {
     assert!(stderr.starts_with("named-lock: ") && stderr.lines().count() == 1, "{stderr}");
     assert!(stderr.contains(part), "{stderr:?} does not say {part:?}");
 }
@@ -91,7 +91,7 @@ pub fn connect_to(server: &Server) -> MysqlConnection {
     MysqlConnection::establish(server.url()).expect("a connection")
 }
 
-pub fn let_locks_be_listed(conn: &mut MysqlConnection) {
+pub fn enable_lock_listing(conn: &mut MysqlConnection) {
     if !is_mysql() {
         let install = "INSTALL PLUGIN IF NOT EXISTS metadata_lock_info SONAME 'metadata_lock_info'";
         conn.batch_execute(install).expect("the plugin that `tests/setup.sh` fetched");
@@ -101,7 +101,7 @@ pub fn let_locks_be_listed(conn: &mut MysqlConnection) {
 /// From here on, the shared server lists its locks.
 pub fn listing_server() -> &'static Server {
     static PREPARED: OnceLock<()> = OnceLock::new();
-    PREPARED.get_or_init(|| let_locks_be_listed(&mut connect()));
+    PREPARED.get_or_init(|| enable_lock_listing(&mut connect()));
     server()
 }
 

@@ -5,7 +5,7 @@ use testkit::{program::Program, world::fresh};
 use crate::fixture::*;
 
 /// Runs each line with both programs, while another process holds the lock with the option `held`.
-fn assert_same(held: Option<&str>, lines: &[&str]) {
+fn assert_same_as_flock(held: Option<&str>, lines: &[&str]) {
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     let start = |line: &str| Program::start(shell(line).env("LOCK", folder.path().join("lock")));
     let programs = ["flock", "named-lock run"];
@@ -19,7 +19,7 @@ fn assert_same(held: Option<&str>, lines: &[&str]) {
 }
 
 #[test]
-fn a_free_lock_runs_the_same_command() {
+fn with_a_free_lock_command_lines_give_the_same_status_and_output_as_with_flock() {
     let lines = [
         "flock $LOCK echo -n -c --name x -- y",
         "flock -- $LOCK echo ran",
@@ -40,15 +40,15 @@ fn a_free_lock_runs_the_same_command() {
         "flock $LOCK -c true more",
         "flock $LOCK",
     ];
-    assert_same(None, &lines);
+    assert_same_as_flock(None, &lines);
 }
 
 #[test]
-fn the_same_runs_exclude_each_other() {
+fn shared_and_exclusive_runs_conflict_as_they_do_with_flock() {
     let options = ["-n", "--nb -x", "--nonblock -s", "--wait 0.1 -e", "--timeout=0 --shared"];
     let lines = options.map(|options| format!("flock -E 9 {options} $LOCK echo ran"));
     for held in ["", "-x", "-s"] {
-        assert_same(Some(held), &lines.each_ref().map(String::as_str));
+        assert_same_as_flock(Some(held), &lines.each_ref().map(String::as_str));
     }
 }
 

@@ -6,7 +6,7 @@ use testkit::{database::database, formats::*, world::server};
 use crate::fixture;
 
 #[test]
-fn it_prints_the_tables_that_are_requested_or_all() {
+fn init_prints_sql_for_the_requested_tables_or_by_default_for_all() {
     for (options, fence, jobs) in [
         (&[][..], true, true),
         (&["--fence"], true, false),
@@ -21,7 +21,7 @@ fn it_prints_the_tables_that_are_requested_or_all() {
 }
 
 #[test]
-fn its_sql_upgrades_the_old_format_that_doctor_reports() {
+fn the_printed_sql_upgrades_tables_that_doctor_reports_as_old() {
     for release in ALL_RELEASES {
         let database = database_of(release);
         let is_reported =
@@ -37,11 +37,11 @@ fn its_sql_upgrades_the_old_format_that_doctor_reports() {
 }
 
 #[test]
-fn it_upgrades_the_tables_of_each_release_itself() {
+fn init_apply_upgrades_the_tables_of_each_release() {
     for database in RELEASES.map(database_of) {
         let tool = |arguments: &[&str]| fixture::finish(fixture::tool_at(&database.url, arguments));
         let (job, before) = (["run", &database.name, "--once-per", "1d", "--fenced", "true"], stored_rows(&database));
-        fixture::assert_one_sentence(&tool(&job).stderr, "run `named-lock init --apply`");
+        fixture::assert_one_message(&tool(&job).stderr, "run `named-lock init --apply`");
         for _ in 0..2 {
             assert_eq!(tool(&["init", "--apply"]).status, 0);
             assert_eq!(stored_rows(&database), before);
@@ -57,14 +57,14 @@ fn an_upgrade_that_fails_is_reported() {
     reader.batch_execute("BEGIN; DELETE FROM named_lock_ledger").unwrap();
     let blocked = fixture::finish(fixture::tool_at(&database.url, &["init", "--apply"]));
     assert_eq!(blocked.status, 69);
-    fixture::assert_one_sentence(&blocked.stderr, "can't be created or upgraded: Lock wait timeout");
+    fixture::assert_one_message(&blocked.stderr, "can't be created or upgraded: Lock wait timeout");
     let no_database = server().tcp_url().trim_end_matches("test");
     assert_eq!(fixture::finish(fixture::tool_at(no_database, &["init", "--apply"])).status, 64);
 }
 
 #[cfg(feature = "migrations")]
 #[test]
-fn it_waits_for_an_application_s_migrations_which_also_work_after_it() {
+fn init_apply_waits_for_the_migration_lock_and_later_migrations_still_succeed() {
     use diesel_migrations::MigrationHarness;
     use diesel_named_lock::migration::{MIGRATIONS, database_lock};
     use testkit::{database::database_named, program::Program, world::*};

@@ -30,7 +30,7 @@ fn the_last_run_of_each_job_and_key_is_listed() {
     assert_eq!((listed.status, &*listed.stderr), (0, ""));
     let lines: Vec<&str> = listed.stdout.lines().collect();
     assert!(lines[0].starts_with("JOB "), "{}", listed.stdout);
-    let is = |line: &str, words: &[&str]| words.iter().all(|word| line.contains(word));
+    let contains_all = |line: &str, words: &[&str]| words.iter().all(|word| line.contains(word));
     let place = format!("process {} on ", std::process::id());
     let connection = format!(", connection {own} ");
     for (line, words) in lines[1..].iter().zip([
@@ -39,13 +39,13 @@ fn the_last_run_of_each_job_and_key_is_listed() {
         ["shop:report", "succeeded"],
         ["2026-11-26", "succeeded"],
     ]) {
-        assert!(is(line, &words) && is(line, &[&place, &connection]), "{}", listed.stdout);
+        assert!(contains_all(line, &words) && contains_all(line, &[&place, &connection]), "{}", listed.stdout);
     }
     assert_eq!(lines.len(), 5);
 }
 
 #[test]
-fn a_time_that_somebody_has_written_to_make_a_job_due_is_shown() {
+fn a_start_time_that_was_manually_set_before_1970_is_listed() {
     let database = database();
     init(&database, &["--jobs"]);
     let mut conn = database.connect();
@@ -58,15 +58,15 @@ fn a_time_that_somebody_has_written_to_make_a_job_due_is_shown() {
 }
 
 #[test]
-fn without_the_table_it_says_how_to_make_it() {
+fn without_the_ledger_table_the_error_says_how_to_create_it() {
     let database = database();
     let refused = finish(tool_at(&database.url, &["jobs"]));
     assert_eq!((refused.status, &*refused.stdout), (69, ""));
-    assert_one_sentence(&refused.stderr, "run `named-lock init --apply`");
+    assert_one_message(&refused.stderr, "run `named-lock init --apply`");
 }
 
 #[test]
-fn a_period_or_key_that_was_given_up_is_listed_and_raises_the_monitor_despite_a_recent_success() {
+fn a_given_up_period_or_key_is_listed_and_is_critical_despite_a_recent_success() {
     for (once, alarm) in [("--once-per=100y", "its last run was given up"), ("--once-for=b", "key \"b\" was given up")]
     {
         let database = database();
@@ -93,7 +93,7 @@ fn a_period_or_key_that_was_given_up_is_listed_and_raises_the_monitor_despite_a_
 }
 
 #[test]
-fn neither_a_backfill_nor_a_later_offset_nor_a_lock_per_database_cancels_or_repeats_a_day() {
+fn a_daily_run_is_not_skipped_or_repeated_because_of_keyed_runs_a_later_offset_or_per_database() {
     let database = database();
     init(&database, &["--jobs"]);
     let run = format!("named-lock run -n {}", database.name);

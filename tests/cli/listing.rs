@@ -18,7 +18,7 @@ fn listed() -> String {
 }
 
 /// The lock, and its place in the list.
-fn in_json(name: &str) -> Option<(usize, Value)> {
+fn lock_json(name: &str) -> Option<(usize, Value)> {
     let list = finish(tool(&["list", "--json"]));
     assert_eq!((list.status, &*list.stderr), (0, ""));
     let list: Value = serde_json::from_str(&list.stdout).expect("JSON");
@@ -50,7 +50,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
     assert!(row(&format!(" {waiter} ")).contains(&"waits"), "{list}");
     assert!(list.lines().nth(line(&format!(" {waiter} "))).unwrap().ends_with("  GET_LOCK(…)"), "{list}");
 
-    let ((quiet_place, quiet), (place, contended)) = (in_json(&quiet).unwrap(), in_json(&contended).unwrap());
+    let ((quiet_place, quiet), (place, contended)) = (lock_json(&quiet).unwrap(), lock_json(&contended).unwrap());
     assert_eq!(contended["holder"]["connection_id"], held.id);
     assert_eq!(contended["holder"]["user"], "root");
     assert_eq!(contended["holder"]["statement"], Value::Null);
@@ -65,7 +65,7 @@ fn holders_and_waiters_are_listed_and_contended_locks_come_first() {
 }
 
 #[test]
-fn a_server_that_lists_no_locks_is_told_what_would_help() {
+fn list_suggests_the_plugin_if_mariadb_cannot_list_locks() {
     if is_mysql() {
         return skip("MariaDB");
     }
@@ -73,19 +73,19 @@ fn a_server_that_lists_no_locks_is_told_what_would_help() {
     for arguments in [&["list"][..], &["list", "--json"]] {
         let refused = finish(tool_at(server.url(), arguments));
         assert_eq!((refused.status, &*refused.stdout), (69, ""));
-        assert_one_sentence(&refused.stderr, "INSTALL SONAME 'metadata_lock_info'");
+        assert_one_message(&refused.stderr, "INSTALL SONAME 'metadata_lock_info'");
     }
 }
 
 #[test]
-fn where_no_lock_is_held_the_list_says_so() {
+fn list_prints_a_message_if_no_lock_is_held() {
     let server = private_server();
-    let_locks_be_listed(&mut connect_to(&server));
+    enable_lock_listing(&mut connect_to(&server));
     assert_eq!(finish(tool_at(server.url(), &["list"])).stdout, "no named lock is held\n");
 }
 
 #[test]
-fn the_holder_is_told_and_a_free_lock_has_a_status_of_its_own() {
+fn holder_prints_the_session_or_exits_with_1_if_the_lock_is_free() {
     let name = fresh("holder");
     let elsewhere = hold_elsewhere(&name);
     let held = finish(tool(&["holder", &name]));
@@ -99,7 +99,7 @@ fn the_holder_is_told_and_a_free_lock_has_a_status_of_its_own() {
 }
 
 #[test]
-fn a_name_can_do_no_harm_to_the_terminal() {
+fn list_escapes_control_characters_in_lock_names() {
     listing_server();
     let name = fresh("\u{1b}[2Jevil");
     let _elsewhere = hold_elsewhere(&name);
@@ -109,7 +109,7 @@ fn a_name_can_do_no_harm_to_the_terminal() {
 }
 
 #[test]
-fn a_run_is_one_row_with_a_true_time_or_none() {
+fn a_run_is_listed_in_one_row_whose_hold_time_is_correct_or_absent() {
     listing_server();
     let name = fresh("timed");
     let running = Program::start(&mut tool(&["run", &name, "-c", "sleep 3; echo held; read line"]));
@@ -119,5 +119,5 @@ fn a_run_is_one_row_with_a_true_time_or_none() {
     assert_eq!(rows.len(), 1, "{list}");
     let time = rows[0].split_whitespace().nth(5).and_then(|cell| cell.strip_suffix('s')?.parse::<u64>().ok());
     assert!(time.is_none_or(|seconds| seconds >= 3), "{list}");
-    assert_eq!(time.is_none(), in_json(&name).unwrap().1["held_for_seconds"].is_null());
+    assert_eq!(time.is_none(), lock_json(&name).unwrap().1["held_for_seconds"].is_null());
 }

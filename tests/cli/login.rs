@@ -12,7 +12,7 @@ use crate::{fixture::*, terminal::Terminal};
 
 /// With characters that mean something in a URL.
 pub const PASSWORD: &str = "p@ss/w:rd#%";
-pub const IN_URL: &str = "p%40ss%2Fw%3Ard%23%25";
+pub const ENCODED_PASSWORD: &str = "p%40ss%2Fw%3Ard%23%25";
 
 /// A new account with that password, and what else it requires.
 pub fn account(requires: &str) -> String {
@@ -29,10 +29,10 @@ pub fn url_of(account: &str, server_url: &str) -> String {
 
 /// The test server has no such address.
 #[test]
-fn an_address_of_ipv6_is_not_looked_up_as_a_name() {
+fn an_ipv6_address_is_not_looked_up_as_a_host_name() {
     let refused = finish(tool_at("mysql://root@[::1]:1/test", &["holder", "x"]));
     assert_eq!(refused.status, 69);
-    assert_one_sentence(&refused.stderr, "no connection to the server at [::1]:1: ");
+    assert_one_message(&refused.stderr, "no connection to the server at [::1]:1: ");
     assert!(!refused.stderr.contains("lookup"), "{}", refused.stderr);
 }
 
@@ -44,7 +44,7 @@ fn the_password_comes_from_the_url_or_a_file() {
         let refused = finish(tool_at(&url, &["holder", "x"]));
         assert_eq!(refused.status, 69, "{}", refused.stdout);
 
-        let in_url = finish(tool_at(&url_of(&format!("{name}:{IN_URL}"), server_url), &["holder", "x"]));
+        let in_url = finish(tool_at(&url_of(&format!("{name}:{ENCODED_PASSWORD}"), server_url), &["holder", "x"]));
         assert_eq!(in_url.stdout, "`x` is free\n", "{}", in_url.stderr);
 
         let folder = tempfile::tempdir().expect("a folder");
@@ -57,7 +57,7 @@ fn the_password_comes_from_the_url_or_a_file() {
 }
 
 #[test]
-fn the_password_is_requested_on_the_terminal_which_does_not_show_it() {
+fn ask_password_reads_from_the_terminal_without_echo() {
     let url = url_of(&account(""), server().url());
     let (mut terminal, mut program) = Terminal::start(&tool_at(&url, &["holder", "x", "--ask-password"]));
     program.stdout.wait_for("Password: ");
@@ -70,7 +70,7 @@ fn the_password_is_requested_on_the_terminal_which_does_not_show_it() {
 }
 
 #[test]
-fn without_a_terminal_nobody_is_asked_for_a_password() {
+fn ask_password_fails_without_a_terminal() {
     let mut in_no_session = std::process::Command::new("setsid");
     in_no_session.args([
         "--wait",
@@ -83,11 +83,11 @@ fn without_a_terminal_nobody_is_asked_for_a_password() {
     ]);
     let refused = Program::start(&mut in_no_session).finish();
     assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "no terminal to ask for the password");
+    assert_one_message(&refused.stderr, "no terminal to ask for the password");
 }
 
 #[test]
-fn a_unix_socket_works_with_each_mode_of_encryption() {
+fn a_unix_socket_works_with_ssl_mode_disabled_preferred_or_required() {
     assert!(server().url().contains("unix_socket="), "unset DATABASE_URL: this test needs a socket");
     for mode in ["disabled", "preferred", "required"] {
         let free = finish(tool_at(&format!("{}&ssl_mode={mode}", server().url()), &["holder", "x"]));
@@ -96,9 +96,9 @@ fn a_unix_socket_works_with_each_mode_of_encryption() {
 }
 
 #[test]
-fn encryption_is_what_the_url_says_and_never_less() {
+fn a_connection_is_never_less_secure_than_the_ssl_mode_of_the_url() {
     let holder = |account: &str, mode: &str| {
-        let url = url_of(&format!("{account}:{IN_URL}"), server().tcp_url());
+        let url = url_of(&format!("{account}:{ENCODED_PASSWORD}"), server().tcp_url());
         finish(tool_at(&format!("{url}?ssl_mode={mode}"), &["holder", "x"]))
     };
     let (any, encrypted) = (account(""), account("REQUIRE SSL"));
@@ -113,39 +113,39 @@ fn encryption_is_what_the_url_says_and_never_less() {
         for mode in ["verify_ca", "verify_identity"] {
             let refused = holder(&any, mode);
             assert_eq!(refused.status, 69, "a certificate that nobody knows: {mode}");
-            assert_one_sentence(&refused.stderr, "certificate");
+            assert_one_message(&refused.stderr, "certificate");
         }
         let refused = holder(&any, "required&ssl_ca=/no/such/file");
         assert_eq!(refused.status, 69, "{}", refused.stdout);
-        assert_one_sentence(&refused.stderr, "No such file");
+        assert_one_message(&refused.stderr, "No such file");
     } else {
         for mode in ["required", "verify_ca", "verify_identity"] {
             let refused = holder(&any, mode);
             assert_eq!(refused.status, 69, "{mode}");
-            assert_one_sentence(&refused.stderr, "no connection to the server at 127.0.0.1:");
+            assert_one_message(&refused.stderr, "no connection to the server at 127.0.0.1:");
         }
     }
 }
 
 /// Returns the folder with MySQL's automatic certificates, which are for no name.
-fn certificates() -> Option<String> {
+fn certificate_folder() -> Option<String> {
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
     (is_mysql() && has_tls()).then(|| std::path::Path::new(socket).with_file_name("data").display().to_string())
 }
 
 #[test]
-fn only_verify_identity_checks_the_name_and_all_modes_check_the_authority() {
-    let Some(folder) = certificates() else { return skip("MySQL's own certificates") };
-    let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE SSL")), server().tcp_url());
+fn only_verify_identity_checks_the_host_name_but_ssl_ca_is_checked_in_other_modes_too() {
+    let Some(folder) = certificate_folder() else { return skip("MySQL's own certificates") };
+    let url = url_of(&format!("{}:{ENCODED_PASSWORD}", account("REQUIRE SSL")), server().tcp_url());
     let run = |mode: &str, ca: &str| {
         finish(tool_at(&format!("{url}?{mode}&ssl_ca={folder}/{ca}"), &["run", "-w", "1h", &fresh("tls"), "true"]))
     };
     for mode in ["ssl_mode=verify_ca", "ssl_mode=required", ""] {
         let ran = run(mode, "ca.pem");
         assert_eq!(ran.status, 0, "{mode}: {}", ran.stderr);
-        assert_one_sentence(&run(mode, "client-cert.pem").stderr, "UnknownIssuer");
+        assert_one_message(&run(mode, "client-cert.pem").stderr, "UnknownIssuer");
     }
-    assert_one_sentence(&run("ssl_mode=verify_identity", "ca.pem").stderr, "not valid for any names");
+    assert_one_message(&run("ssl_mode=verify_identity", "ca.pem").stderr, "not valid for any names");
 }
 
 #[test]
@@ -153,16 +153,16 @@ fn a_client_certificate_implies_encryption() {
     let holder = |url: &str, cert: &str, key: &str| {
         finish(tool_at(&format!("{url}?ssl_cert={cert}&ssl_key={key}"), &["holder", "x"]))
     };
-    assert_one_sentence(&holder(server().tcp_url(), "/dev/null", "/no/key").stderr, "/no/key: No such file");
+    assert_one_message(&holder(server().tcp_url(), "/dev/null", "/no/key").stderr, "/no/key: No such file");
     assert_eq!(holder(server().tcp_url(), "/dev/null", "/dev/null").status, 69);
-    let Some(folder) = certificates() else { return skip("MySQL's own certificates") };
-    let url = url_of(&format!("{}:{IN_URL}", account("REQUIRE X509")), server().tcp_url());
+    let Some(folder) = certificate_folder() else { return skip("MySQL's own certificates") };
+    let url = url_of(&format!("{}:{ENCODED_PASSWORD}", account("REQUIRE X509")), server().tcp_url());
     let free = holder(&url, &format!("{folder}/client-cert.pem"), &format!("{folder}/client-key.pem"));
     assert_eq!(free.status, 1, "{}", free.stderr);
 }
 
 #[test]
-fn an_application_s_url_works_and_a_misspelt_tls_option_does_not() {
+fn url_options_for_diesel_are_accepted_but_a_misspelt_tls_option_is_rejected() {
     let url = server().tcp_url().replace("mysql://", "mariadb://");
     let holder = |query: &str| finish(tool_at(&format!("{url}?{query}"), &["holder", "x"]));
     for query in ["local_infile=false&charset=utf8mb4", "connect_timeout=10", "ssl-mode=PREFERRED"] {
@@ -172,21 +172,21 @@ fn an_application_s_url_works_and_a_misspelt_tls_option_does_not() {
     for misspelt in ["sslmode", "ssl-mdoe", "sll_mode", "tls"] {
         let refused = holder(&format!("{misspelt}=required"));
         assert_eq!(refused.status, 64);
-        assert_one_sentence(&refused.stderr, misspelt);
+        assert_one_message(&refused.stderr, misspelt);
     }
 }
 
 #[test]
-fn a_wrong_password_is_not_retried_and_never_silent() {
+fn a_wrong_password_is_not_retried_and_is_reported_despite_quiet() {
     let url = url_of(&format!("{}:wrong", account("")), server().tcp_url());
     let refused = finish(tool_at(&url, &["run", "-q", "-E", "0", "-w", "1h", "x", "true"]));
     assert_eq!(refused.status, 69);
-    assert_one_sentence(&refused.stderr, "Access denied");
+    assert_one_message(&refused.stderr, "Access denied");
 }
 
 #[test]
-fn the_url_limits_the_time_to_connect() {
+fn connect_timeout_in_the_url_limits_the_time_to_connect() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("mysql://root@{}?connect_timeout=1", silent.local_addr().unwrap());
-    assert_one_sentence(&finish(tool_at(&url, &["holder", "x"])).stderr, "no response within 1s");
+    assert_one_message(&finish(tool_at(&url, &["holder", "x"])).stderr, "no response within 1s");
 }

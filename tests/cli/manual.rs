@@ -7,7 +7,7 @@ use testkit::program::Program;
 use crate::fixture::*;
 
 #[test]
-fn there_is_a_manual_page_of_each_command_with_its_exit_statuses() {
+fn each_subcommand_has_a_manual_page_and_exit_statuses_are_documented() {
     for subcommand in SUBCOMMANDS {
         let page = finish(bare_tool(&["man", subcommand]));
         assert_eq!((page.status, &*page.stderr), (0, ""), "{subcommand}");
@@ -18,11 +18,11 @@ fn there_is_a_manual_page_of_each_command_with_its_exit_statuses() {
     assert!(finish(bare_tool(&["man", "run"])).stdout.contains(" 76  has run, but the lock was lost"));
     let refused = finish(bare_tool(&["man", "wrong"]));
     assert_eq!(refused.status, 64);
-    assert_one_sentence(&refused.stderr, "there is no command `wrong`");
+    assert_one_message(&refused.stderr, "there is no command `wrong`");
 }
 
 #[test]
-fn completions_are_there_for_each_shell_and_bash_can_read_its_own() {
+fn completions_are_generated_for_each_shell_and_load_in_bash() {
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
         let script = finish(bare_tool(&["completions", shell]));
         assert_eq!((script.status, &*script.stderr), (0, ""), "{shell}");

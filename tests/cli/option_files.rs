@@ -31,12 +31,12 @@ fn the_last_value_of_all_client_groups_wins_as_for_my_print_defaults() {
         let printed = with_file("my_print_defaults $FILE client client-server client-mariadb", content);
         let (_, socket) = printed.stdout.trim_end().rsplit_once("--socket=").expect(content);
         let ours = with_file("named-lock holder $FILE x", content);
-        assert_one_sentence(&ours.stderr, &format!("the server at {socket}: "));
+        assert_one_message(&ours.stderr, &format!("the server at {socket}: "));
     }
 }
 
 #[test]
-fn a_file_leads_to_the_same_server_and_account_as_for_the_mariadb_client() {
+fn an_option_file_selects_the_same_server_and_account_as_for_the_mariadb_client() {
     let login = format!("user={}\npassword='{PASSWORD}'", account(""));
     let own = finish(shell("id -un")).stdout;
     connect().batch_execute(&format!("CREATE USER IF NOT EXISTS '{}'@localhost", own.trim())).unwrap();
@@ -60,12 +60,12 @@ fn a_file_leads_to_the_same_server_and_account_as_for_the_mariadb_client() {
 }
 
 #[test]
-fn an_inherited_url_that_overrides_the_server_of_the_file_is_reported() {
+fn a_warning_is_printed_if_database_url_overrides_the_server_of_the_option_file() {
     let (url, port) = (server().tcp_url(), port(server()));
     let inherited = format!("DATABASE_URL={url} named-lock holder $FILE x");
     let warned = with_file(&inherited, "[client]\nsocket=/none");
     assert_eq!(warned.stdout, "`x` is free\n");
-    assert_one_sentence(&warned.stderr, &format!("127.0.0.1:{port} from DATABASE_URL, and not /none from"));
+    assert_one_message(&warned.stderr, &format!("127.0.0.1:{port} from DATABASE_URL, and not /none from"));
     for (line, options) in [
         (&inherited, &*format!("host=127.0.0.1\nport={port}")),
         (&inherited, &*format!("port={port}")),

@@ -14,7 +14,7 @@ use testkit::{
 use crate::{fixture::*, login::url_of, run_as_job::Job};
 
 /// The backup lasts as long as the connection.
-fn back_up(database: &Database, mode: &str) -> DbConnection {
+fn start_backup(database: &Database, mode: &str) -> DbConnection {
     let mut conn = database.connect();
     conn.batch_execute(&format!("LOCK TABLES named_lock_ledger {mode}, named_lock_fences {mode}")).unwrap();
     conn
@@ -29,7 +29,7 @@ fn wait_until_blocked(database: &Database) {
 }
 
 #[test]
-fn the_reports_of_a_waiting_run_resume_after_a_failure() {
+fn a_waiting_run_reports_the_holder_again_after_a_failed_lookup() {
     let server = private_server();
     let mut root = connect_to(&server);
     root.batch_execute("CREATE USER app; GRANT SELECT ON test.* TO app").unwrap();
@@ -43,11 +43,11 @@ fn the_reports_of_a_waiting_run_resume_after_a_failure() {
 }
 
 #[test]
-fn a_run_that_must_not_wait_does_not_wait_for_a_backup() {
+fn a_run_with_no_wait_fails_if_a_backup_has_locked_its_table() {
     let job = Job::new();
     for (mode, options) in [("READ", "--once-per 100y"), ("WRITE", "--once-for v1"), ("READ", "--fenced")] {
-        let _backup = back_up(&job.0, mode);
-        assert_one_sentence(&job.assert_run(&format!("-n {options} echo ran"), 69, ""), "Lock wait timeout");
+        let _backup = start_backup(&job.0, mode);
+        assert_one_message(&job.assert_run(&format!("-n {options} echo ran"), 69, ""), "Lock wait timeout");
         assert_free(&job.0.name);
     }
 }
@@ -55,7 +55,7 @@ fn a_run_that_must_not_wait_does_not_wait_for_a_backup() {
 #[test]
 fn a_signal_ends_the_wait_for_the_ledger_before_the_command() {
     let job = Job::new();
-    let _backup = back_up(&job.0, "READ");
+    let _backup = start_backup(&job.0, "READ");
     let mut waiting =
         Program::start(&mut tool_at(&job.0.url, &["run", &job.0.name, "--once-for", "v1", "-w", "1h", "true"]));
     wait_until_blocked(&job.0);
@@ -67,17 +67,17 @@ fn a_signal_ends_the_wait_for_the_ledger_before_the_command() {
 fn a_signal_ends_the_wait_for_the_ledger_after_the_command() {
     let job = Job::new();
     let mut running = job.start_running("--once-for v1 --idle-limit 1h");
-    let _backup = back_up(&job.0, "READ");
+    let _backup = start_backup(&job.0, "READ");
     running.close_input();
     wait_until_blocked(&job.0);
     running.signal(Signal::TERM);
     let ended = running.finish();
     assert_eq!(ended.status, 76);
-    assert_one_sentence(&ended.stderr, "has not confirmed the end");
+    assert_one_message(&ended.stderr, "has not confirmed the end");
 }
 
 #[test]
-fn a_read_only_server_gets_a_warning_or_is_not_used() {
+fn a_read_only_server_causes_a_warning_or_is_refused_with_require_writable() {
     let server = private_server();
     let set_read_only = |value: u8| connect_to(&server).batch_execute(&format!("SET GLOBAL read_only = {value}"));
     let start = |options: &str| {
@@ -88,7 +88,7 @@ fn a_read_only_server_gets_a_warning_or_is_not_used() {
     for (options, status, stdout) in [("-q", 0, "ran\n"), ("-E0 --require-writable", 69, "")] {
         let ended = start(options).finish();
         assert_eq!((ended.status, &*ended.stdout), (status, stdout));
-        assert_one_sentence(&ended.stderr, "is read-only");
+        assert_one_message(&ended.stderr, "is read-only");
     }
     let mut active = start("--require-writable -w 1h --verbose");
     active.stderr.wait_for("retrying");
@@ -149,7 +149,7 @@ mod slow {
     use super::*;
 
     #[test]
-    fn runs_without_a_time_limit_keep_their_order() {
+    fn runs_without_a_timeout_acquire_the_lock_in_the_order_of_their_arrival() {
         let job = Job::new();
         let (elsewhere, log) = (hold_elsewhere(&job.0.name), tempfile::NamedTempFile::new().unwrap());
         let (list, name) = (process_list(), &job.0.name);
@@ -181,7 +181,7 @@ mod slow {
 
     /// After 100 seconds, pauses that doubled without a limit would put the next probe 80 seconds away.
     #[test]
-    fn a_wait_moves_to_a_new_server_within_a_minute_however_long_the_old_one_was_gone() {
+    fn a_wait_moves_to_a_new_server_within_a_minute_even_after_a_long_outage() {
         let (old, new, name) = (private_server(), server(), fresh("vanished"));
         let (proxy, mut holder) = (Proxy::to(&old), connect_to(&old));
         assert_eq!(get_lock(&mut holder, &name, 0), Some(1));
@@ -217,7 +217,7 @@ mod slow {
 
     /// A frozen server greets no new connection, like a proxy at its `maxconn`.
     #[test]
-    fn a_wait_continues_if_a_full_proxy_lets_no_probe_through() {
+    fn a_wait_continues_if_its_probes_hang_while_connecting() {
         let (healthy, frozen) = (private_server(), private_server());
         let (proxy, mut holder) = (Proxy::to(&healthy), connect_to(&healthy));
         assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
@@ -284,7 +284,7 @@ mod slow {
     }
 
     #[test]
-    fn a_stall_within_the_idle_limit_is_survived_also_by_a_job_that_ends_in_it() {
+    fn runs_survive_a_stall_shorter_than_the_idle_limit_even_if_they_end_during_it() {
         let (proxy, jobs) = (Proxy::to(server()), [(); 3].map(|()| Job::new()));
         let start = |job: &Job, options: &str| {
             let url = proxy.url().replace("/test", &format!("/{}", job.0.name));
@@ -302,11 +302,11 @@ mod slow {
     }
 
     #[test]
-    fn the_record_of_a_success_waits_for_a_backup_only_within_the_idle_limit() {
+    fn recording_a_success_waits_for_a_backup_only_within_the_idle_limit() {
         let jobs = [(); 2].map(|()| Job::new());
         let mut patient = jobs[0].start_running("-n --once-for v1 --idle-limit 10m");
         let mut impatient = jobs[1].start_running("--once-for v1 --idle-limit 12");
-        let backups = jobs.each_ref().map(|job| back_up(&job.0, "READ"));
+        let backups = jobs.each_ref().map(|job| start_backup(&job.0, "READ"));
         patient.close_input();
         assert_eq!(impatient.finish().status, 76);
         drop(backups);
@@ -314,9 +314,9 @@ mod slow {
     }
 
     #[test]
-    fn a_job_that_may_wait_runs_after_a_backup() {
+    fn a_job_without_a_timeout_waits_for_a_backup_and_then_runs() {
         let job = Job::new();
-        let backup = back_up(&job.0, "WRITE");
+        let backup = start_backup(&job.0, "WRITE");
         let mut run = job.start("run", "--once-for v1 true");
         wait_until_blocked(&job.0);
         sleep(Duration::from_secs(25));
@@ -325,9 +325,9 @@ mod slow {
     }
 
     #[test]
-    fn a_monitor_does_not_wait_for_a_locked_ledger_without_end() {
+    fn the_jobs_subcommand_times_out_if_the_ledger_stays_locked() {
         let job = Job::new();
-        let _backup = back_up(&job.0, "WRITE");
+        let _backup = start_backup(&job.0, "WRITE");
         let programs = ["", "--success-within 1h"].map(|options| job.start("jobs", options));
         assert_eq!(programs.map(|mut program| program.status()), [69, 3]);
     }

@@ -10,7 +10,7 @@ use testkit::world::{fresh, hold_elsewhere, server, skip};
 use crate::fixture::*;
 
 #[test]
-fn a_closed_pipe_is_no_panic_and_changes_no_status() {
+fn a_closed_stdout_pipe_causes_no_panic_and_does_not_change_the_exit_status() {
     listing_server();
     let elsewhere = hold_elsewhere(&fresh("closed"));
     let name = fresh("also_closed");
@@ -42,15 +42,15 @@ fn a_closed_pipe_is_no_panic_and_changes_no_status() {
 }
 
 #[test]
-fn a_full_disk_is_told() {
+fn a_full_disk_on_stdout_is_reported_with_status_74() {
     let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else { return skip("/dev/full") };
     let written = bare_tool(&["init"]).stdout(full).output().expect("a program");
     assert_eq!(written.status.code(), Some(74));
-    assert_one_sentence(&String::from_utf8_lossy(&written.stderr), "can't write to standard output");
+    assert_one_message(&String::from_utf8_lossy(&written.stderr), "can't write to standard output");
 }
 
 #[test]
-fn the_password_is_in_no_message() {
+fn error_messages_and_help_never_show_the_password() {
     let server = server().tcp_url().replace("root@", "nobody:topsecret@");
     let urls = [
         &*server,
@@ -71,7 +71,7 @@ fn the_password_is_in_no_message() {
         for arguments in [&["holder", "x"][..], &["run", "--name", "x", "true"]] {
             let refused = finish(tool_at(url, arguments));
             assert!([64, 69].contains(&refused.status), "{url}: {}", refused.status);
-            assert_one_sentence(&refused.stderr, "server");
+            assert_one_message(&refused.stderr, "server");
             assert!(!refused.stderr.contains("topsecret"), "{}", refused.stderr);
         }
         let help = finish(tool_at(url, &["run", "--help"]));
@@ -80,7 +80,7 @@ fn the_password_is_in_no_message() {
 }
 
 #[test]
-fn an_argument_that_may_be_a_url_is_refused_and_not_repeated() {
+fn a_misplaced_argument_that_looks_like_a_url_is_refused_and_not_echoed() {
     for url in ["mysql://app:topsecret@db/shop", "mysql://app:topsecret", "app:topsecret@db/shop"] {
         for arguments in [
             &["list", url][..],
@@ -91,18 +91,18 @@ fn an_argument_that_may_be_a_url_is_refused_and_not_repeated() {
         ] {
             let refused = finish(bare_tool(arguments));
             assert_eq!(refused.status, 64, "{arguments:?}");
-            assert_one_sentence(&refused.stderr, "URL with --url");
+            assert_one_message(&refused.stderr, "URL with --url");
             assert!(!refused.stderr.contains("topsecret"), "{}", refused.stderr);
         }
         assert_eq!(finish(bare_tool(&["doctor", url])).status, 3);
         let no_command = finish(tool(&["run", "--name", &fresh("url"), url, "true"]));
         assert_eq!(no_command.status, 127);
-        assert_one_sentence(&no_command.stderr, "the command: No such file");
+        assert_one_message(&no_command.stderr, "the command: No such file");
     }
 }
 
 #[test]
-fn a_url_does_not_become_the_name_of_a_lock() {
+fn a_database_url_is_refused_as_a_lock_name() {
     let url = "mysql://app:topsecret@db/shop";
     for arguments in
         [&["run", url, "true"][..], &["holder", url], &["break", url], &["jobs", url, "--success-within", "1h"]]

@@ -8,7 +8,7 @@ use testkit::world::{fresh, get_lock, hold_elsewhere, id};
 use crate::fixture::*;
 
 /// Nothing listens there.
-const REFUSING: &str = "mysql://root@127.0.0.1:1/test";
+const UNREACHABLE_URL: &str = "mysql://root@127.0.0.1:1/test";
 
 fn quorum<const N: usize>(name: &str, urls: [&str; N]) -> Command {
     let nodes =
@@ -24,13 +24,13 @@ fn other_server() -> &'static Server {
 }
 
 #[test]
-fn it_says_who_holds_the_lock_on_each_node_and_whether_a_majority_does() {
+fn quorum_shows_the_holder_on_each_node_and_whether_a_majority_is_held() {
     let (name, here) = (fresh("quorum"), testkit::world::server().url());
     let elsewhere = hold_elsewhere(&name);
     let mut there = connect_to(other_server());
     assert_eq!(get_lock(&mut there, &name, 0), Some(1));
 
-    let held = finish(quorum(&name, [here, other_server().url(), REFUSING]));
+    let held = finish(quorum(&name, [here, other_server().url(), UNREACHABLE_URL]));
     assert_eq!((held.status, &*held.stderr), (0, ""));
     let lines: Vec<&str> = held.stdout.lines().collect();
     assert!(lines[1].starts_with("a ") && lines[1].contains(&format!("held by connection {} (", elsewhere.id)));
@@ -40,31 +40,31 @@ fn it_says_who_holds_the_lock_on_each_node_and_whether_a_majority_does() {
 
     drop(there);
     testkit::world::wait_until("the lock to be free there", || {
-        let partly = finish(quorum(&name, [here, other_server().url(), REFUSING]));
+        let partly = finish(quorum(&name, [here, other_server().url(), UNREACHABLE_URL]));
         partly.status == 69 && partly.stderr.contains("too few nodes have responded")
     });
 }
 
 #[test]
-fn a_lock_that_is_free_on_a_majority_is_free() {
+fn a_lock_that_is_free_on_a_majority_is_reported_as_free() {
     let (name, here) = (fresh("quorum_free"), testkit::world::server().url());
-    let free = finish(quorum(&name, [here, other_server().url(), REFUSING]));
+    let free = finish(quorum(&name, [here, other_server().url(), UNREACHABLE_URL]));
     assert_eq!((free.status, &*free.stderr), (1, ""));
     assert!(free.stdout.ends_with(&format!("\n`{name}` is free\n")), "{}", free.stdout);
 }
 
 #[test]
-fn the_nodes_in_the_environment_may_have_several_blanks_between_them() {
+fn the_nodes_in_the_environment_may_be_separated_by_several_spaces() {
     let (here, there) = (testkit::world::server().url(), other_server().url());
     let mut command = bare_tool(&["quorum", &fresh("quorum_blanks")]);
-    command.env("NAMED_LOCK_NODES", format!(" a={here}  b={there} c={REFUSING} "));
+    command.env("NAMED_LOCK_NODES", format!(" a={here}  b={there} c={UNREACHABLE_URL} "));
     let free = finish(command);
     assert_eq!((free.status, &*free.stderr), (1, ""), "{}", free.stdout);
 }
 
 /// As by a section that is about to begin or to end, or by another program.
 #[test]
-fn a_lock_that_is_held_on_a_minority_is_not_called_free() {
+fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
     let (name, here, third) = (fresh("quorum_partly"), testkit::world::server().url(), private_server());
     let _held = hold_elsewhere(&name);
     let partly = finish(quorum(&name, [here, other_server().url(), third.url()]));
@@ -74,9 +74,9 @@ fn a_lock_that_is_held_on_a_minority_is_not_called_free() {
 
 /// A majority of four is three.
 #[test]
-fn a_lock_that_is_free_on_half_of_the_nodes_is_held_on_no_majority() {
+fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() {
     let (name, here, third) = (fresh("quorum_half"), testkit::world::server().url(), private_server());
-    let half = finish(quorum(&name, [here, third.url(), REFUSING, REFUSING]));
+    let half = finish(quorum(&name, [here, third.url(), UNREACHABLE_URL, UNREACHABLE_URL]));
     assert_eq!((half.status, &*half.stderr), (1, ""), "{}", half.stdout);
     let free = format!("\n`{name}` is free on 2 of 4 nodes, so no majority holds it\n");
     assert!(half.stdout.ends_with(&free), "{}", half.stdout);
@@ -91,16 +91,16 @@ fn a_lock_that_is_free_on_half_of_the_nodes_is_held_on_no_majority() {
 
 /// It would count twice.
 #[test]
-fn two_nodes_that_are_one_server_are_refused() {
+fn two_nodes_that_point_to_the_same_server_are_refused() {
     let (name, here) = (fresh("quorum_same"), testkit::world::server());
     let _held = hold_elsewhere(&name);
     let same = finish(quorum(&name, [here.url(), other_server().url(), here.tcp_url()]));
     assert_eq!(same.status, 64, "{}", same.stdout);
-    assert_one_sentence(&same.stderr, "nodes `a` and `c` are one server: give each node its own");
+    assert_one_message(&same.stderr, "nodes `a` and `c` are one server: give each node its own");
 }
 
 #[test]
-fn nodes_that_are_wrong_are_refused_and_no_password_is_shown() {
+fn invalid_nodes_are_refused_without_showing_a_password() {
     let secret = "mysql://app:hidden@127.0.0.1:1/test";
     let none = finish(bare_tool(&["quorum", "x"]));
     assert_eq!(none.status, 64, "{}", none.stderr);
@@ -116,7 +116,7 @@ fn nodes_that_are_wrong_are_refused_and_no_password_is_shown() {
         command.args(arguments);
         let refused = finish(command);
         assert_eq!(refused.status, 64, "{}", refused.stderr);
-        assert_one_sentence(&refused.stderr, why);
+        assert_one_message(&refused.stderr, why);
         assert!(!refused.stderr.contains("hidden"), "{}", refused.stderr);
     }
 }
@@ -125,6 +125,6 @@ fn nodes_that_are_wrong_are_refused_and_no_password_is_shown() {
 fn the_nodes_may_come_from_the_environment() {
     let here = testkit::world::server().url();
     let mut command = bare_tool(&["quorum", &fresh("quorum_env")]);
-    command.env("NAMED_LOCK_NODES", format!("a={here} b={REFUSING} c={}", other_server().url()));
+    command.env("NAMED_LOCK_NODES", format!("a={here} b={UNREACHABLE_URL} c={}", other_server().url()));
     assert_eq!(finish(command).status, 1);
 }

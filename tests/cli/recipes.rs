@@ -73,7 +73,7 @@ fn the_systemd_unit_hands_over_to_another_host_when_it_is_stopped() {
 }
 
 #[test]
-fn the_entry_point_lets_its_work_clean_up_when_the_container_is_stopped() {
+fn the_entry_point_lets_its_command_clean_up_when_the_container_is_stopped() {
     let Some(mut container) = container() else { return skip("user namespaces") };
     let (line, _folder) = recipe("ENTRYPOINT ", "import", "job");
     container.args(["sh", "-c", r#"exec 3<&0; { read line <&3; kill 1; } & exec "$@""#, "sh"]);
@@ -111,7 +111,7 @@ mod slow {
 
     /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
     #[test]
-    fn a_call_beside_a_long_backup_stops_waiting_and_exits_silently() {
+    fn a_call_during_a_long_backup_stops_waiting_and_exits_silently() {
         // The recipe's lock has a fixed name, which another test also uses on the shared server.
         let server = private_server();
         let mut long_backup = connect_to(&server);
@@ -124,7 +124,7 @@ mod slow {
     }
 
     #[test]
-    fn after_a_loss_a_nested_command_gets_a_long_grace_time_only_if_both_calls_allow_it() {
+    fn after_losing_the_locks_a_nested_command_gets_a_long_grace_period_only_if_both_runs_allow_it() {
         let lose_both_locks = |outer_grace: &str| {
             let [outer, inner] = ["outer", "inner"].map(fresh);
             // The command survives TERM, and ends when its input is closed. A shorter idle limit would cap `--grace`.

@@ -39,7 +39,7 @@ mod slow {
     }
 
     #[test]
-    fn a_refused_password_is_not_sent_again_and_the_run_still_takes_over() {
+    fn a_refused_password_is_not_sent_again_and_the_run_still_acquires_the_lock() {
         let (server, mut root) = strict_server("old");
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
         // The reports of `--verbose` open connections, too.
@@ -57,7 +57,7 @@ mod slow {
     }
 
     #[test]
-    fn a_run_finds_the_new_server_with_the_password_that_its_file_holds_by_then() {
+    fn after_a_failover_a_run_logs_in_with_the_updated_password_file() {
         let ((old, mut root), (new, _)) = (strict_server("old"), strict_server("new"));
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
         let (proxy, file) = (Proxy::to(&old), NamedTempFile::new().unwrap());
@@ -74,7 +74,7 @@ mod slow {
     }
 
     #[test]
-    fn a_file_that_changes_before_the_server_costs_neither_the_wait_nor_the_probes() {
+    fn a_run_keeps_waiting_and_reporting_if_its_password_file_changes_before_the_account() {
         let (server, mut root) = strict_server("old");
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
         let (proxy, file) = (Proxy::to(&server), NamedTempFile::new().unwrap());
@@ -97,7 +97,7 @@ mod slow {
     }
 
     #[test]
-    fn runs_that_reconnect_together_after_their_file_has_changed_do_not_block_their_account() {
+    fn runs_that_reconnect_together_after_their_password_file_changed_do_not_block_the_account() {
         const RUNS: usize = 8;
         let (server, mut root) = server_that_blocks_after(RUNS, "old");
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
@@ -118,7 +118,7 @@ mod slow {
 
     /// A pipe can be read only once, and a file may be removed once the program has started.
     #[test]
-    fn a_password_file_that_cannot_be_read_again_keeps_its_password() {
+    fn the_last_password_is_kept_if_the_password_file_cannot_be_read_again() {
         let ((server, mut root), folder) = (strict_server("old"), tempfile::tempdir().unwrap());
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
         let file = folder.path().join("password").display().to_string();

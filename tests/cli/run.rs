@@ -17,12 +17,12 @@ use testkit::{
 };
 
 use crate::{
-    fixture::{assert_one_sentence, connect_to, container, finish, private_server, tool, tool_at},
+    fixture::{assert_one_message, connect_to, container, finish, private_server, tool, tool_at},
     terminal::Terminal,
 };
 
 /// Says "ready", then sleeps until a signal; says which one.
-const TRAPS: &str = "
+const REPORT_SIGNAL: &str = "
     for signal in INT TERM HUP QUIT; do trap \"kill \\$!; echo got $signal; exit 7\" $signal; done
     sleep 20 & echo ready; wait";
 
@@ -59,7 +59,7 @@ fn exit_status_of_the_command_is_passed_on() {
 }
 
 #[test]
-fn arguments_input_and_output_of_the_command_are_its_own() {
+fn the_command_gets_its_arguments_and_standard_streams_unchanged() {
     let mut program = start(&fresh("own"), &["printf", "<%s>", "a b", "--name", "-n", "$HOME", ""]);
     assert_eq!(program.status(), 0);
     program.stdout.wait_for("<a b><--name><-n><$HOME><>");
@@ -71,7 +71,7 @@ fn arguments_input_and_output_of_the_command_are_its_own() {
 }
 
 #[test]
-fn a_command_that_cannot_be_run_has_the_status_that_shells_give_and_the_lock_is_free() {
+fn a_command_that_cannot_be_started_exits_with_126_or_127_and_frees_the_lock() {
     let name = fresh("unrunnable");
     assert_eq!(status(&name, &["no-such-command"]), 127);
     assert_eq!(status(&name, &["/etc/passwd"]), 126);
@@ -102,7 +102,7 @@ fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
 }
 
 #[test]
-fn commands_under_one_name_take_turns() {
+fn commands_with_the_same_lock_name_run_one_at_a_time() {
     let name = fresh("turns");
     // Only one at a time can make it.
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(fresh("turns"));
@@ -114,7 +114,7 @@ fn commands_under_one_name_take_turns() {
 }
 
 #[test]
-fn a_lock_that_is_not_free_in_time_has_a_status_of_its_own_and_the_command_does_not_run() {
+fn a_busy_lock_gives_the_conflict_exit_code_and_the_command_does_not_run() {
     let name = fresh("busy");
     let elsewhere = hold_elsewhere(&name);
     let waits: [(&[&str], i32); 6] = [
@@ -130,25 +130,27 @@ fn a_lock_that_is_not_free_in_time_has_a_status_of_its_own_and_the_command_does_
         assert_eq!(program.status(), expected, "{options:?}");
         assert_eq!(program.stdout.to_string(), "");
         program.stderr.wait_for(&format!("held by connection {}", elsewhere.id));
-        assert_one_sentence(&program.stderr.to_string(), "was not free within");
+        assert_one_message(&program.stderr.to_string(), "was not free within");
         assert!(!program.stderr.to_string().contains("waiting for"), "chatty without a terminal: {}", program.stderr);
     }
 }
 
 #[test]
-fn signals_go_on_to_the_command_and_the_lock_is_free_when_that_has_ended() {
-    for (signal, said) in [(Signal::INT, "INT"), (Signal::TERM, "TERM"), (Signal::HUP, "HUP"), (Signal::QUIT, "QUIT")] {
+fn signals_are_forwarded_to_the_command_and_the_lock_is_released_after_it_exits() {
+    for (signal, signal_name) in
+        [(Signal::INT, "INT"), (Signal::TERM, "TERM"), (Signal::HUP, "HUP"), (Signal::QUIT, "QUIT")]
+    {
         let name = fresh("signal");
-        let mut program = start_shell(&name, TRAPS);
+        let mut program = start_shell(&name, REPORT_SIGNAL);
         program.signal(signal);
-        program.stdout.wait_for(&format!("got {said}\n"));
+        program.stdout.wait_for(&format!("got {signal_name}\n"));
         assert_eq!(program.status(), 7);
         assert_free(&name);
     }
 }
 
 #[test]
-fn a_command_started_by_nohup_stays_deaf_to_the_hangup() {
+fn a_command_started_under_nohup_still_ignores_sighup() {
     let command = run(&fresh("nohup"), &["--", "sh", "-c", "kill -HUP $PPID $$; exit 7"]);
     let mut nohup = Command::new("nohup");
     nohup.args(command.get_args().skip_while(|arg| *arg == "--default-signal")).env("DATABASE_URL", server().url());
@@ -181,7 +183,7 @@ fn a_signal_ends_the_wait_of_the_first_process_of_a_container() {
 }
 
 #[test]
-fn a_server_that_goes_silent_does_not_prolong_the_wait_for_ever() {
+fn a_wait_with_a_timeout_ends_even_if_the_server_stops_responding() {
     let server = private_server();
     let (proxy, mut holder) = (Proxy::to(&server), connect_to(&server));
     assert_eq!(get_lock(&mut holder, "busy", 0), Some(1));
@@ -190,11 +192,11 @@ fn a_server_that_goes_silent_does_not_prolong_the_wait_for_ever() {
     proxy.partition();
     let ended = program.finish();
     assert_eq!(ended.status, 69);
-    assert_one_sentence(&ended.stderr, "the server does not respond");
+    assert_one_message(&ended.stderr, "the server does not respond");
 }
 
 #[test]
-fn a_terminal_shows_who_is_waited_for() {
+fn a_waiting_run_shows_the_holder_on_a_terminal() {
     let name = fresh("shown");
     let elsewhere = hold_elsewhere(&name);
     let (_, mut program) = Terminal::start(&run(&name, &["echo", "my turn"]));
@@ -214,7 +216,7 @@ fn a_terminal_shows_who_is_waited_for() {
 #[test]
 fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
     let name = fresh("typed");
-    let (mut terminal, mut program) = Terminal::start(&run(&name, &["setsid", "sh", "-c", TRAPS]));
+    let (mut terminal, mut program) = Terminal::start(&run(&name, &["setsid", "sh", "-c", REPORT_SIGNAL]));
     program.stdout.wait_for("ready");
     terminal.type_in("\u{3}");
     // The terminal sends the signal, then shows the key.
@@ -226,9 +228,9 @@ fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
 }
 
 #[test]
-fn a_lost_lock_ends_the_command_and_has_a_status_of_its_own() {
+fn a_lost_lock_terminates_the_command_and_exits_with_76() {
     let name = fresh("lost");
-    let mut program = start_shell(&name, TRAPS);
+    let mut program = start_shell(&name, REPORT_SIGNAL);
     kill(holder(&name).expect("a holder"));
     program.stdout.wait_for("got TERM\n");
     assert_eq!(program.status(), 76);
@@ -237,7 +239,7 @@ fn a_lost_lock_ends_the_command_and_has_a_status_of_its_own() {
 
 /// By Ctrl-S, which stops whoever writes to it.
 #[test]
-fn a_lost_lock_ends_the_command_also_if_the_terminal_is_stopped() {
+fn a_lost_lock_terminates_the_command_even_if_terminal_output_is_paused() {
     let (name, folder) = (fresh("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
     let ended = folder.path().join("ended");
     // The shell would report the end of `sleep` on that terminal.
@@ -254,7 +256,7 @@ fn a_lost_lock_ends_the_command_also_if_the_terminal_is_stopped() {
 }
 
 #[test]
-fn on_loss_the_command_is_killed_or_let_be_if_that_is_requested() {
+fn on_loss_kill_kills_the_command_and_on_loss_nothing_lets_it_continue() {
     let name = fresh("lost_and_killed");
     let mut killed = start(&name, &["--on-loss", "kill", "--", "sh", "-c", "trap '' TERM; echo ready; read line"]);
     killed.stdout.wait_for("ready\n");
@@ -273,7 +275,7 @@ fn on_loss_the_command_is_killed_or_let_be_if_that_is_requested() {
 }
 
 #[test]
-fn the_loss_is_told_at_once_also_if_the_server_has_ended() {
+fn a_server_shutdown_is_reported_as_a_lost_lock_while_the_command_still_runs() {
     let server = Server::start(server().product()).expect("a server of its own");
     let script = ["--url", server.url(), "--on-loss", "nothing", "--", "sh", "-c", "echo ready; read line"];
     let mut program = start("gone", &script);
@@ -285,7 +287,7 @@ fn the_loss_is_told_at_once_also_if_the_server_has_ended() {
 }
 
 #[test]
-fn a_lock_lost_in_the_command_s_last_moment_is_told_too() {
+fn a_lock_lost_just_before_the_command_exits_still_gives_status_76() {
     let name = fresh("lost_late");
     let mut program = start_shell(&name, "echo ready; read line; exit 0");
     kill(holder(&name).expect("a holder"));
@@ -321,7 +323,7 @@ fn after_kill_9_the_lock_is_held_until_the_command_has_ended_too() {
 }
 
 #[test]
-fn what_the_command_leaves_behind_keeps_no_connection() {
+fn a_background_process_left_by_the_command_does_not_keep_the_session_open() {
     let name = fresh("left_behind");
     let mut program = start(&name, &["--", "sh", "-c", "echo ready; read line; sleep 30 >/dev/null 2>&1 & echo $!"]);
     program.stdout.wait_for("ready\n");
@@ -336,7 +338,7 @@ fn what_the_command_leaves_behind_keeps_no_connection() {
 }
 
 #[test]
-fn the_end_of_the_command_is_noticed_if_its_signal_is_blocked() {
+fn the_exit_of_the_command_is_noticed_even_if_sigchld_is_blocked() {
     let mut command = Command::new("env");
     command.args(["--block-signal=CHLD", env!("CARGO_BIN_EXE_named-lock"), "run", "--name", &fresh("blocked"), "true"]);
     let mut program = Program::start(command.env("DATABASE_URL", server().url()));

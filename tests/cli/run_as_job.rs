@@ -61,17 +61,17 @@ fn a_job_runs_once_in_each_period() {
         assert_eq!(job.assert_run(&format!("-n -q {other} echo ran"), 75, ""), "");
     }
     assert_eq!(running.finish().status, 0);
-    assert_one_sentence(&job.assert_run("--once-per 100y echo ran", 75, ""), "has not run: not due before 20");
+    assert_one_message(&job.assert_run("--once-per 100y echo ran", 75, ""), "has not run: not due before 20");
     job.let_hours_pass(24);
     job.assert_run("--once-per 1d echo ran", 0, "ran");
 }
 
 #[test]
-fn a_key_runs_once_and_is_not_skipped_silently_for_another() {
+fn a_key_runs_once_and_being_blocked_by_another_key_is_reported() {
     let job = Job::new();
     let mut first = job.start_running("--once-for v1");
     assert_eq!(job.assert_run("-n -E0 --once-for v1 echo ran", 0, ""), "");
-    assert_one_sentence(&job.assert_run("-n -E0 --once-for v2 echo ran", 75, ""), "has not run for key \"v2\"");
+    assert_one_message(&job.assert_run("-n -E0 --once-for v2 echo ran", 75, ""), "has not run for key \"v2\"");
     let mut waiting =
         ["v1", "v2"].map(|key| job.start("run", &format!("-E0 --once-for {key} printenv NAMED_LOCK_KEY")));
     assert_eq!(first.finish().status, 0);
@@ -97,13 +97,13 @@ fn a_failure_is_retried_after_the_backoff_and_up_to_the_maximum() {
         job.let_hours_pass(1);
         job.assert_run(&line, 3, "2");
         job.let_hours_pass(100);
-        assert_one_sentence(&job.assert_run(&line.replace("-E0", "--done-exit-code 0"), 75, ""), "given up");
+        assert_one_message(&job.assert_run(&line.replace("-E0", "--done-exit-code 0"), 75, ""), "given up");
         job.assert_run(&line, skipped, "");
     }
 }
 
 #[test]
-fn each_end_of_a_run_is_listed_with_host_and_exit_status() {
+fn each_outcome_of_a_run_is_listed_with_host_and_exit_status() {
     let (job, keys) = (Job::new(), ["state", "exit_status", "failures"]);
     job.assert_run("--once-per 1d -c 'exit 3'", 3, "");
     let (host, listed) = (finish(shell("uname -n")).stdout, job.start("jobs", "").finish().stdout);
@@ -126,7 +126,7 @@ fn each_end_of_a_run_is_listed_with_host_and_exit_status() {
 }
 
 #[test]
-fn a_monitor_learns_that_there_was_no_success_in_time() {
+fn success_within_is_critical_if_the_job_has_no_recent_success() {
     let job = Job::new();
     let assert_check = |arguments: &str, status, word| {
         let checked = job.start("jobs", &format!("--success-within {arguments}")).finish();
@@ -168,7 +168,7 @@ fn wrong_options_of_a_job_are_refused_before_the_server_is_queried() {
 }
 
 #[test]
-fn a_job_that_waits_in_vain_for_a_reader_uses_no_attempt() {
+fn a_job_that_is_blocked_by_a_shared_holder_uses_no_attempt() {
     let (job, line) = (Job::new(), "--once-per 100y --max-attempts 1 printenv NAMED_LOCK_ATTEMPT");
     let mut reader = job.start_running("-s");
     for wait in ["-n", "-w 0.1"] {
@@ -179,7 +179,7 @@ fn a_job_that_waits_in_vain_for_a_reader_uses_no_attempt() {
 }
 
 #[test]
-fn a_script_can_tell_done_from_failed_and_from_still_running() {
+fn done_exit_code_distinguishes_a_finished_job_from_a_failed_or_running_one() {
     for once in ["--once-for v2", "--once-per 100y"] {
         let (job, line) = (Job::new(), format!("{once} -w 0.1 --retry-backoff 1h --done-exit-code 0 echo ran"));
         job.assert_run(&format!("{once} false"), 1, "");
@@ -195,7 +195,7 @@ fn a_script_can_tell_done_from_failed_and_from_still_running() {
 #[test]
 fn a_period_of_months_or_years_gets_a_warning() {
     for period in ["1month", "5M", "1y"] {
-        assert_one_sentence(&Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "--once-for");
+        assert_one_message(&Job::new().assert_run(&format!("--once-per {period} echo ran"), 0, "ran"), "--once-for");
     }
     assert_eq!(Job::new().assert_run("--once-per 30d echo ran", 0, "ran"), "");
 }

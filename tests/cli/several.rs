@@ -8,7 +8,7 @@ use testkit::{
 
 use crate::{fixture::*, terminal::Terminal};
 
-const WAITS: [&str; 4] = ["--", "sh", "-c", "echo ready; read line; exit 0"];
+const WAIT_FOR_INPUT: [&str; 4] = ["--", "sh", "-c", "echo ready; read line; exit 0"];
 
 fn start(name: &str, arguments: &[&str]) -> Program {
     Program::start(&mut tool(&[&["run", "--name", name], arguments].concat()))
@@ -17,7 +17,7 @@ fn start(name: &str, arguments: &[&str]) -> Program {
 /// Starts a command that runs until its input is closed, and returns when it runs.
 #[track_caller]
 fn start_running(name: &str, options: &[&str]) -> Program {
-    let program = start(name, &[options, &WAITS].concat());
+    let program = start(name, &[options, &WAIT_FOR_INPUT].concat());
     program.stdout.wait_for("ready\n");
     program
 }
@@ -30,7 +30,7 @@ fn may_run(name: &str, options: &[&str]) -> bool {
         0 => assert_eq!(ran.stdout, "ran\n"),
         75 => {
             assert_eq!(ran.stdout, "");
-            assert_one_sentence(&ran.stderr, "was not free within");
+            assert_one_message(&ran.stderr, "was not free within");
         }
         other => panic!("{other}: {}", ran.stderr),
     }
@@ -49,7 +49,7 @@ fn as_many_commands_run_at_once_as_there_are_permits() {
     let permits = &["--permits", "2"];
     let (one, two) = (start_running(&name, permits), start_running(&name, permits));
     assert!(!may_run(&name, permits));
-    let three = start(&name, &[&permits[..], &WAITS].concat());
+    let three = start(&name, &[&permits[..], &WAIT_FOR_INPUT].concat());
     end(one);
     three.stdout.wait_for("ready\n");
     assert!(!may_run(&name, permits));
@@ -60,7 +60,7 @@ fn as_many_commands_run_at_once_as_there_are_permits() {
 }
 
 #[test]
-fn shared_commands_run_beside_each_other_and_an_exclusive_one_alone() {
+fn shared_commands_run_concurrently_and_an_exclusive_command_runs_alone() {
     for (shared, exclusive) in [("--shared", "--exclusive"), ("-s", "-x")] {
         let name = fresh("shared");
         let (one, two) = (start_running(&name, &[shared]), start_running(&name, &[shared]));
@@ -76,7 +76,7 @@ fn shared_commands_run_beside_each_other_and_an_exclusive_one_alone() {
 }
 
 #[test]
-fn a_terminal_shows_who_has_the_permits() {
+fn a_waiting_run_shows_the_holders_of_the_permits_on_a_terminal() {
     let name = fresh("shown");
     let permits = &["--permits", "2"];
     let (one, two) = (start_running(&name, permits), start_running(&name, permits));
@@ -93,14 +93,14 @@ fn a_terminal_shows_who_has_the_permits() {
 }
 
 #[test]
-fn permits_are_another_lock_than_that_of_their_name() {
+fn permits_do_not_conflict_with_the_ordinary_lock_of_the_same_name() {
     let name = fresh("kinds");
     let running = [&["--permits", "1"][..], &[]].map(|options| start_running(&name, options));
     running.into_iter().for_each(end);
 }
 
 #[test]
-fn an_exclusive_run_holds_the_library_s_lock_of_its_name_however_long() {
+fn an_exclusive_run_holds_the_ordinary_lock_even_if_its_name_has_64_characters() {
     for name in [fresh("short"), format!("{:x<64}", fresh("long"))] {
         for options in [&[][..], &["-x"]] {
             let running = start_running(&name, options);
@@ -111,7 +111,7 @@ fn an_exclusive_run_holds_the_library_s_lock_of_its_name_however_long() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_before_the_server_is_queried() {
+fn invalid_permit_and_sharing_options_are_refused_before_the_server_is_queried() {
     let refused = |name: &str, options: &[&str]| {
         let nowhere = ["run", "--url", "mysql://nobody@127.0.0.1:1/nowhere", "--name", name];
         let refused = finish(bare_tool(&[&nowhere, options, &["true"]].concat()));
@@ -125,16 +125,16 @@ fn what_makes_no_sense_is_refused_before_the_server_is_queried() {
         refused("n", &pair);
     }
     for several in ["--permits=2", "--shared"] {
-        let told = refused("n", &[several, "--fenced"]);
-        assert!(told.contains("cannot be used with"), "{told}");
+        let stderr = refused("n", &[several, "--fenced"]);
+        assert!(stderr.contains("cannot be used with"), "{stderr}");
     }
     for kind in ["--permits=2", "--shared"] {
-        assert_one_sentence(&refused(&"x".repeat(53), &[kind]), "has 53 characters, more than 52");
+        assert_one_message(&refused(&"x".repeat(53), &[kind]), "has 53 characters, more than 52");
     }
 }
 
 #[test]
-fn a_lost_permit_ends_its_own_command_only() {
+fn a_lost_permit_ends_only_the_command_that_held_it() {
     let name = fresh("lost");
     let permits = &["--permits", "2"];
     let (mut one, two) = (start_running(&name, permits), start_running(&name, permits));
@@ -145,12 +145,12 @@ fn a_lost_permit_ends_its_own_command_only() {
 }
 
 #[test]
-fn exclusive_commands_may_have_tokens_that_grow() {
+fn exclusive_fenced_commands_get_increasing_tokens() {
     let (database, name) = (database(), fresh("fenced"));
     init(&database, &["--fence"]);
-    let shows = ["sh", "-c", "echo token $NAMED_LOCK_TOKEN"];
+    let print_token = ["sh", "-c", "echo token $NAMED_LOCK_TOKEN"];
     for expected in ["token 1\n", "token 2\n"] {
-        let arguments = [&["run", "--name", &name, "--exclusive", "--fenced"], &shows[..]].concat();
+        let arguments = [&["run", "--name", &name, "--exclusive", "--fenced"], &print_token[..]].concat();
         let ran = finish(tool_at(&database.url, &arguments));
         assert_eq!((ran.status, &*ran.stdout), (0, expected), "{}", ran.stderr);
     }

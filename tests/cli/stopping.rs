@@ -28,7 +28,7 @@ fn terminate(program: &Program) {
 }
 
 #[test]
-fn a_worker_finishes_the_task_of_its_child() {
+fn a_signal_reaches_only_the_worker_so_its_child_finishes_the_task() {
     for (signal, name) in [(Signal::TERM, "TERM"), (Signal::HUP, "HUP"), (Signal::INT, "INT"), (Signal::QUIT, "QUIT")] {
         let stop = |program: &Program| {
             program.signal(signal);
@@ -39,7 +39,7 @@ fn a_worker_finishes_the_task_of_its_child() {
 }
 
 #[test]
-fn the_cleanup_of_a_trap_finishes() {
+fn a_cleanup_trap_runs_to_completion_after_sigterm() {
     for line in [
         // timeout(1) signals its child and then its group. The step awaits that, or it would hit the cleanup.
         "exec timeout 1h $LOCK ./cleanup 240",
@@ -66,7 +66,7 @@ fn a_trap_waits_for_a_foreground_step_but_can_stop_a_background_one() {
 }
 
 #[test]
-fn a_worker_whose_shell_has_died_gets_the_signal_alone() {
+fn an_orphaned_worker_gets_sigterm_but_its_child_does_not() {
     let name = fresh("orphan");
     let mut program = Program::start(&mut tool(&["run", &name, "--grace", "1h", "-c", "./worker; :"]));
     program.stdout.wait_for("ready");
@@ -77,7 +77,7 @@ fn a_worker_whose_shell_has_died_gets_the_signal_alone() {
 }
 
 #[test]
-fn what_is_left_running_is_killed_after_the_grace() {
+fn leftover_processes_are_killed_after_the_grace_period() {
     let script = "(trap '' TERM; echo ready; sleep 30; echo survived); :";
     let mut program = Program::start(&mut tool(&["run", &fresh("left"), "--grace", "0.1", "-c", script]));
     program.stdout.wait_for("ready");
@@ -119,7 +119,7 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
     let (service, ended) = (pid(&program, "service"), program.finish());
     assert!(ended.status == 0 && is_running(service), "{ended:?}");
     kill_process(service, Signal::KILL).unwrap();
-    assert_one_sentence(&ended.stderr, &format!("process {service} is a daemon, and continues without the lock"));
+    assert_one_message(&ended.stderr, &format!("process {service} is a daemon, and continues without the lock"));
     assert_free(&name);
 }
 
@@ -131,7 +131,7 @@ fn the_command_inherits_no_connection() {
 }
 
 #[test]
-fn a_reload_does_not_make_a_later_success_a_stop() {
+fn sighup_used_for_a_reload_does_not_stop_background_processes_at_a_later_exit() {
     let script = "trap reloaded=yes HUP; echo ready; until [ $reloaded ]; do sleep 0.1; done; sleep 2; (sleep 2; echo service) &";
     let line = format!("exec $LOCK sh -c '{script}'");
     assert_bare_and_wrapped(&line, |program| program.signal(Signal::HUP), 0, "ready\nservice\n");
@@ -139,7 +139,7 @@ fn a_reload_does_not_make_a_later_success_a_stop() {
 
 /// A shell runs its trap only after its foreground step has ended.
 #[test]
-fn the_step_of_a_script_that_was_left_running_gets_term_in_time_for_the_cleanup() {
+fn the_child_of_a_leftover_script_gets_sigterm_in_time_for_the_script_to_clean_up() {
     let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
     // The cleanup has half of the grace, which must be enough on a busy machine.
     let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "--grace", "30", "-c", script]));

@@ -75,7 +75,7 @@ impl Top {
     }
 
     #[track_caller]
-    fn assert_leaves_the_terminal_as_it_was(&mut self) {
+    fn assert_exits_and_restores_terminal(&mut self) {
         assert_eq!(self.program.status(), 0, "{}", self.rows().join("\n"));
         wait_until("the terminal to be as it was", || {
             let screen = self.screen();
@@ -95,7 +95,7 @@ impl Drop for Top {
 /// A server with that many locks, which this holds.
 fn server_with_locks(count: usize) -> (Server, Vec<diesel::MysqlConnection>) {
     let server = private_server();
-    let_locks_be_listed(&mut connect_to(&server));
+    enable_lock_listing(&mut connect_to(&server));
     let held = (0..count).map(|number| {
         let mut conn = connect_to(&server);
         testkit::world::get_lock(&mut conn, &format!("lock {number:02}"), 0);
@@ -106,7 +106,7 @@ fn server_with_locks(count: usize) -> (Server, Vec<diesel::MysqlConnection>) {
 }
 
 #[test]
-fn on_a_console_without_a_size_it_is_not_blank() {
+fn top_draws_on_a_terminal_that_reports_a_size_of_zero() {
     let (server, _held) = server_with_locks(1);
     let mut command = tool_at(server.url(), &["top"]);
     let (_terminal, program) = Terminal::start_sized(command.env("TERM", "linux"), 0, 0);
@@ -114,7 +114,7 @@ fn on_a_console_without_a_size_it_is_not_blank() {
 }
 
 #[test]
-fn it_shows_holders_and_waiters_follows_them_and_quits_with_q() {
+fn top_shows_holders_and_waiters_as_they_change_and_quits_with_q() {
     let (server, mut held) = server_with_locks(2);
     let mut top = Top::start(&server, 12);
     let holder = id(&mut held[1]).to_string();
@@ -137,11 +137,11 @@ fn it_shows_holders_and_waiters_follows_them_and_quits_with_q() {
     waits.join().unwrap().unwrap();
     wait_until("the lock to disappear", || !top.shows(&["lock 01"]));
     top.terminal.type_in("q");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 #[test]
-fn permits_and_shared_locks_are_one_lock_each() {
+fn permits_and_shared_locks_count_as_one_lock_each() {
     let (server, _held) = server_with_locks(1);
     let hold = |lock: NamedLock| lock.acquire(connect_to(&server)).unwrap_or_else(|failed| panic!("{}", failed.error));
     let _alone = hold(SharedLock::new("index").unwrap().exclusive());
@@ -159,24 +159,24 @@ fn permits_and_shared_locks_are_one_lock_each() {
     };
     assert!(["lock 00", "exclusive", "mail:permit#1"].into_iter().all(bold));
     top.terminal.type_in("q");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 /// `break` needs it.
 #[test]
-fn the_name_of_a_lock_is_shown_whole_if_there_is_room() {
+fn a_long_lock_name_is_not_truncated_if_there_is_room() {
     let (server, name) = (private_server(), "shop:import-of-the-whole-catalogue-by-ftp");
     let mut conn = connect_to(&server);
-    let_locks_be_listed(&mut conn);
+    enable_lock_listing(&mut conn);
     testkit::world::get_lock(&mut conn, name, 0);
     let mut top = Top::start(&server, 8);
     top.wait_for(&[name, "holds"]);
     top.terminal.type_in("q");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 #[test]
-fn what_does_not_fit_is_counted_and_scrolled_to_and_a_resize_is_followed() {
+fn hidden_rows_are_counted_and_can_be_reached_by_scrolling_or_resizing() {
     let (server, _held) = server_with_locks(20);
     let mut top = Top::start(&server, 8);
     top.wait_for(&["lock 04"]);
@@ -208,11 +208,11 @@ fn what_does_not_fit_is_counted_and_scrolled_to_and_a_resize_is_followed() {
     top.wait_for(&["lock 19"]);
     wait_until("no more to be counted", || top.rows()[29].trim_end() == "q quits");
     top.terminal.type_in("\u{3}");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 #[test]
-fn a_tiny_terminal_is_no_panic() {
+fn a_tiny_terminal_causes_no_panic() {
     let (server, _held) = server_with_locks(3);
     let mut top = Top::start(&server, 24);
     top.wait_for(&["lock 02"]);
@@ -223,20 +223,20 @@ fn a_tiny_terminal_is_no_panic() {
     // A key that comes together with a new size may be read with the next key only.
     top.wait_until_drawn_again();
     top.terminal.type_in("q");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 #[test]
-fn a_signal_leaves_the_terminal_as_it_was() {
+fn top_restores_the_terminal_after_sigterm() {
     let (server, _held) = server_with_locks(1);
     let mut top = Top::start(&server, 24);
     top.wait_for(&["lock 00"]);
     top.program.signal(Signal::TERM);
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 #[test]
-fn it_lives_on_while_the_server_is_away() {
+fn top_keeps_running_and_reconnects_when_the_server_restarts() {
     let (mut server, held) = server_with_locks(1);
     let mut top = Top::start(&server, 24);
     top.wait_for(&["lock 00"]);
@@ -249,7 +249,7 @@ fn it_lives_on_while_the_server_is_away() {
     server.start_again().expect("the server, once more");
     top.wait_for(&["named locks: 0"]);
     top.terminal.type_in("q");
-    top.assert_leaves_the_terminal_as_it_was();
+    top.assert_exits_and_restores_terminal();
 }
 
 fn top_behind_a_proxy(server: &Server) -> (Top, InterruptingProxy) {
@@ -260,16 +260,16 @@ fn top_behind_a_proxy(server: &Server) -> (Top, InterruptingProxy) {
 }
 
 /// Returns a part of the query that lists the locks, which has no time limit.
-fn listing() -> &'static str {
+fn listing_query() -> &'static str {
     if is_mysql() { "metadata_locks" } else { "METADATA_LOCK_INFO" }
 }
 
 #[test]
-fn old_rows_are_marked_despite_keys_and_resizing_until_a_slow_listing_arrives() {
+fn a_slow_refresh_marks_the_rows_as_outdated_despite_key_presses_and_resizing() {
     let (server, _held) = server_with_locks(1);
     let root = &mut testkit::clusters::connect_to(&server);
     let (mut top, proxy) = top_behind_a_proxy(&server);
-    proxy.withhold(listing());
+    proxy.withhold(listing_query());
     let connections = session_status(root, "Connections");
     wait_until("the mark", || {
         top.terminal.type_in("\u{1b}[B"); // down
@@ -284,22 +284,22 @@ fn old_rows_are_marked_despite_keys_and_resizing_until_a_slow_listing_arrives() 
 }
 
 #[test]
-fn the_age_of_the_rows_does_not_replace_an_error() {
+fn the_overdue_warning_does_not_replace_an_error_message() {
     let (server, _held) = server_with_locks(1);
     let (top, proxy) = top_behind_a_proxy(&server);
-    proxy.interrupt(u32::MAX, listing());
+    proxy.interrupt(u32::MAX, listing_query());
     top.wait_for(&["NOT UP TO DATE: ", "interrupted"]);
-    proxy.withhold(listing());
+    proxy.withhold(listing_query());
     // Once the newer rows of a second program are marked, the first one's are old enough too.
     let (second, second_proxy) = top_behind_a_proxy(&server);
-    second_proxy.withhold(listing());
+    second_proxy.withhold(listing_query());
     second.wait_for(&[OVERDUE]);
     assert!(top.shows(&["NOT UP TO DATE: ", "interrupted"]));
 }
 
 /// A few refusals in a row may block the account.
 #[test]
-fn it_does_not_repeat_a_password_that_was_refused() {
+fn top_does_not_send_a_refused_password_again() {
     let (server, _held) = server_with_locks(1);
     let root = &mut testkit::clusters::connect_to(&server);
     root.batch_execute("CREATE USER viewer IDENTIFIED BY 'old'; GRANT SELECT, PROCESS ON *.* TO viewer").unwrap();

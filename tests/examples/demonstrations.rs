@@ -5,7 +5,7 @@ use testkit::world::{LONG_PATIENCE, server};
 use crate::program::{Program, example};
 
 #[test]
-fn critical_section_shows_that_money_is_lost_without_the_lock_and_only_then() {
+fn critical_section_shows_that_money_is_lost_only_without_the_lock() {
     let mut program = Program::start(&mut example("critical_section"));
     assert_eq!(program.status_within(LONG_PATIENCE), 0, "{}", program.stderr);
     program.stdout.wait_for("without the lock:  70 +  70, lost: 60\n");
@@ -27,7 +27,7 @@ fn singleton_job_shows_one_report_a_day_despite_failures() {
 }
 
 #[test]
-fn leader_shows_that_no_two_leaders_write_in_turns() {
+fn leader_shows_that_the_writes_of_two_leaders_never_interleave() {
     // A leader steps down after a stall of two thirds of its idle limit, which would shift the terms expected below.
     let mut program = Program::start(example("leader").env("IDLE_LIMIT", "30"));
     assert_eq!(program.status_within(LONG_PATIENCE), 0, "{}", program.stderr);
@@ -39,7 +39,7 @@ fn leader_shows_that_no_two_leaders_write_in_turns() {
 }
 
 #[test]
-fn permits_shows_that_never_more_than_three_render_although_one_is_killed() {
+fn permits_shows_that_at_most_three_processes_render_even_if_one_is_killed() {
     let mut program = Program::start(&mut example("permits"));
     assert_eq!(program.status_within(LONG_PATIENCE), 0, "{}{}", program.stdout, program.stderr);
     program.stdout.wait_for("yes: three processes rendered at once, and never more\n");

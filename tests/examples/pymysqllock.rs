@@ -17,7 +17,7 @@ use crate::program::{Program, example};
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/from_pymysqllock.py");
 
 /// Three of each.
-const IN_TURN: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rust"];
+const LANGUAGES: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rust"];
 
 /// They write to one file, which shows who was inside when.
 #[test]
@@ -28,7 +28,7 @@ fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
     let (output, read) = (File::create(&log).unwrap(), || fs::read_to_string(&log).unwrap());
 
     let mut programs = Vec::new();
-    for (before, language) in IN_TURN.into_iter().enumerate() {
+    for (before, language) in LANGUAGES.into_iter().enumerate() {
         let mut command = if language == "Python" { Command::new(&python) } else { example("from_pymysqllock") };
         if language == "Python" {
             command.args(["-W", "ignore", PROGRAM]);
@@ -37,17 +37,17 @@ fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
         programs.push(start(&mut command, &output));
         wait_until(&format!("{language} to begin or to wait"), || match before {
             0 => !read().is_empty(),
-            _ => waiting(&database) == before,
+            _ => waiter_count(&database) == before,
         });
     }
 
     // The servers grant a lock in the order in which it was requested.
     let mut expected = String::new();
-    for (before, (language, program)) in IN_TURN.into_iter().zip(&mut programs).enumerate() {
+    for (before, (language, program)) in LANGUAGES.into_iter().zip(&mut programs).enumerate() {
         expected += &format!("{language} begins\n");
         wait_until(&format!("{expected:?}"), || read().len() >= expected.len());
         assert_eq!(read(), expected);
-        wait_until("all others to wait", || waiting(&database) == IN_TURN.len() - 1 - before);
+        wait_until("all others to wait", || waiter_count(&database) == LANGUAGES.len() - 1 - before);
         program.close_input();
         assert_eq!(program.status(), 0, "{language}: {}", program.stderr);
         expected += &format!("{language} ends\n");
@@ -64,7 +64,7 @@ fn start(command: &mut Command, output: &File) -> Program {
 }
 
 /// How many sessions of this database wait for a named lock.
-fn waiting(database: &Database) -> usize {
+fn waiter_count(database: &Database) -> usize {
     let query = format!(
         "SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND STATE = 'User lock'",
         process_list(),

@@ -27,7 +27,7 @@ const MIDNIGHT: u32 = 1_900_022_400;
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
-fn a_daily_job_runs_beside_an_hourly_one_only_under_its_own_name() {
+fn a_daily_job_never_runs_if_it_shares_its_name_with_an_hourly_job() {
     for schedule in [SingletonJob::once_per, SingletonJob::at_most_every] {
         for (daily, expected) in [("backup", [48, 0]), ("backup:full", [48, 2])] {
             let database = database();
@@ -69,7 +69,7 @@ mod slow {
 
     /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
     #[test]
-    fn a_call_beside_a_long_backup_stops_waiting_and_returns_busy() {
+    fn a_call_during_a_long_backup_stops_waiting_and_returns_busy() {
         // The recipe's lock has a fixed name, which another test also uses on the shared server.
         let server = start(&[]);
         let mut long_backup = connect_to(&server);
@@ -83,7 +83,7 @@ mod slow {
 }
 
 #[test]
-fn a_timer_that_fires_once_a_night_misses_no_night_beside_a_backfill() {
+fn a_nightly_timer_misses_no_night_while_a_backfill_is_running() {
     let database = database();
     let (mut conn, mut backfill) = (database.connect(), database.connect());
     conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
@@ -118,7 +118,7 @@ fn work_that_hangs_is_recorded_as_failed_and_another_host_retries_it() {
 }
 
 #[test]
-fn max_attempts_limits_the_threads_of_work_that_hangs() {
+fn max_attempts_limits_how_often_hanging_work_is_started() {
     let database = database();
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
@@ -186,7 +186,7 @@ fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_
 }
 
 #[test]
-fn after_a_failover_each_old_connection_of_a_default_pool_fails_one_tick() {
+fn after_a_failover_a_default_pool_recovers_with_at_most_one_failed_tick_per_connection() {
     let [old, new] = side_by_side(|_| start(&[]));
     for mut conn in [&old, &new].map(connect_to) {
         conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();

@@ -22,20 +22,20 @@ fn migrate(statement: &'static str) -> Result<usize, MigrationError> {
 }
 
 #[test]
-fn the_error_names_the_limit_and_the_remedy() {
+fn a_migration_that_exceeds_the_idle_limit_fails_with_the_limit_and_a_remedy() {
     let error = migrate("DO 0").unwrap_err();
     assert!(["idle for 30s", REMEDY].iter().all(|part| error.to_string().contains(part)), "{error}");
     assert!(matches!(error, MigrationError::Failed { source, .. } if source.is::<Error>()));
 }
 
 #[test]
-fn the_remedy_of_the_guide_lets_it_finish() {
+fn raising_wait_timeout_as_the_guide_says_lets_an_idle_migration_finish() {
     assert!(include_str!("../../docs/migrations.md").contains(REMEDY));
     assert_eq!(migrate(REMEDY).unwrap(), 1);
 }
 
 #[test]
-fn with_the_example_of_a_longer_idle_limit_a_waiter_outwaits_a_holder_that_falls_silent() {
+fn with_the_documented_timeout_a_waiter_outlasts_the_idle_limit_of_a_silent_holder() {
     assert!(include_str!("../../src/migration/mod.rs").contains(".idle_limit(limit).timeout(3 * limit)"));
     let (database, limit) = (database(), Duration::from_secs(10));
     let mut conn = database.connect();

@@ -34,7 +34,7 @@ async fn locks(database: &Database) -> NamedLockPool<Pool<AsyncDbConnection>> {
 
 /// Both recipes use the name `shop:stock`, so they can't be tested in parallel.
 #[test]
-fn the_helper_can_be_spawned_and_the_handler_tells_only_the_log_who_holds_the_lock() {
+fn the_async_helper_can_be_spawned_and_the_handler_logs_the_holder_of_a_busy_lock() {
     let (database, runtime) = (database(), Runtime::new().unwrap());
     let task = runtime.spawn(async {
         with_stock(&mut connect().await, async |conn| Ok(Some(id(conn).await) == holder("shop:stock"))).await

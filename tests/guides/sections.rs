@@ -58,7 +58,7 @@ fn a_closure_that_clears_the_cache_can_retry_a_failed_statement() {
 }
 
 #[test]
-fn addresses_that_a_column_treats_as_equal_have_one_lock_or_are_refused() {
+fn email_addresses_that_a_column_treats_as_equal_share_a_lock_or_are_refused() {
     let database = database();
     let mut conn = database.connect();
     let table = "CREATE TABLE members (email VARCHAR(50)) CHARSET utf8mb4 COLLATE utf8mb4_general_ci";
@@ -75,7 +75,7 @@ fn addresses_that_a_column_treats_as_equal_have_one_lock_or_are_refused() {
 }
 
 #[test]
-fn tests_with_the_helper_work_one_after_the_other_and_block_each_other_in_parallel() {
+fn tests_that_use_test_transaction_work_in_sequence_but_block_each_other_in_parallel() {
     let (database, name) = (database(), fresh("stock"));
     database.connect().batch_execute("CREATE TABLE stock AS SELECT 5 AS amount").unwrap();
     let sell = |conn: &mut diesel::MysqlConnection, timeout| {
@@ -133,7 +133,7 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
 
 /// With such short sections, the lock is often free again before a refused caller has asked for its holder.
 #[test]
-fn the_example_of_no_wait_skips_without_an_error_beside_other_callers() {
+fn the_no_wait_example_never_fails_under_contention() {
     let caller = || {
         let (conn, clean_up) = (&mut connect(), |_: &mut _| Ok(()));
         for _ in 0..200 {

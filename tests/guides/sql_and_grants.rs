@@ -39,7 +39,7 @@ fn documented() -> Vec<String> {
 }
 
 #[test]
-fn a_section_sends_the_statements_of_the_page() {
+fn a_section_sends_the_documented_statements() {
     let (mut conn, (record, sent)) = (connect(), recorder());
     conn.set_instrumentation(record);
     NamedLock::new(fresh("sql")).unwrap().run(&mut conn, |_| QueryResult::Ok(())).unwrap();
@@ -76,7 +76,7 @@ fn job() -> SingletonJob {
 }
 
 #[test]
-fn each_feature_works_with_the_grants_of_the_page_and_needs_them_all() {
+fn each_feature_works_with_its_documented_grants_and_needs_all_of_them() {
     let calls: [(&str, Call); 6] = [
         ("`fence::next_token`", |conn| {
             let name = fresh("token");

@@ -20,28 +20,28 @@ use crate::{client::Client, counter::Counter};
 /// Increments of each contender.
 const ROUNDS: u32 = 20;
 /// Processes of the client; threads with sections; threads with a pool.
-const OF_EACH: u32 = 2;
+const CONTENDERS_PER_KIND: u32 = 2;
 
 #[test]
-fn pymysqllock_sections_and_a_pool_never_overlap() {
+fn pymysqllock_never_overlaps_with_plain_or_pooled_sections() {
     let Some(python) = python() else { return skip_without("Python with the lock libraries") };
     contend(&python, "with_pymysqllock.py");
 }
 
 #[test]
-fn sqlalchemy_dlock_sections_and_a_pool_never_overlap() {
+fn sqlalchemy_dlock_never_overlaps_with_plain_or_pooled_sections() {
     let Some(python) = python() else { return skip_without("Python with the lock libraries") };
     contend(&python, "with_sqlalchemy_dlock.py");
 }
 
 #[test]
-fn php_with_mysqli_sections_and_a_pool_never_overlap() {
+fn php_with_mysqli_never_overlaps_with_plain_or_pooled_sections() {
     let Some(php) = php() else { return skip_without("PHP with mysqli") };
     contend(&php, "with_mysqli.php");
 }
 
 #[test]
-fn ruby_with_mysql2_sections_and_a_pool_never_overlap() {
+fn ruby_with_mysql2_never_overlaps_with_plain_or_pooled_sections() {
     let Some(ruby) = ruby() else { return skip_without("Ruby with mysql2") };
     contend(&ruby, "with_mysql2.rb");
 }
@@ -53,11 +53,11 @@ fn without_a_lock_increments_are_lost() {
     wait_until("an increment to be lost", || {
         let counter = Counter::new();
         thread::scope(|scope| {
-            for _ in 0..OF_EACH {
+            for _ in 0..CONTENDERS_PER_KIND {
                 scope.spawn(|| (0..ROUNDS).for_each(|_| counter.increment()));
             }
         });
-        counter.value() < OF_EACH * ROUNDS
+        counter.value() < CONTENDERS_PER_KIND * ROUNDS
     });
 }
 
@@ -67,13 +67,14 @@ fn contend(interpreter: &Path, script: &str) {
     // Nobody begins before all are there, for which the first one waits long on a busy machine.
     let gate = hold_elsewhere(&name);
     let arguments = [name.as_str(), counter.path(), &ROUNDS.to_string()];
-    let clients: Vec<_> = (0..OF_EACH).map(|_| Client::start(interpreter, script, &arguments, &database)).collect();
+    let clients: Vec<_> =
+        (0..CONTENDERS_PER_KIND).map(|_| Client::start(interpreter, script, &arguments, &database)).collect();
     let increment = || {
         counter.increment();
         Ok::<_, NamedLockError>(())
     };
     thread::scope(|scope| {
-        for _ in 0..OF_EACH {
+        for _ in 0..CONTENDERS_PER_KIND {
             let mut conn = database.connect();
             let name = &name;
             scope.spawn(move || {
@@ -85,16 +86,16 @@ fn contend(interpreter: &Path, script: &str) {
             });
         }
         // Of the pool, one thread waits on the server.
-        wait_until("all contenders to wait", || waiting(&database) == i64::from(2 * OF_EACH + 1));
+        wait_until("all contenders to wait", || waiter_count(&database) == i64::from(2 * CONTENDERS_PER_KIND + 1));
         drop(gate);
     });
     clients.into_iter().for_each(Client::finish);
-    assert_eq!(counter.value(), 3 * OF_EACH * ROUNDS, "increments were lost: two were inside at once");
+    assert_eq!(counter.value(), 3 * CONTENDERS_PER_KIND * ROUNDS, "increments were lost: two were inside at once");
     assert_free(&name);
 }
 
 /// How many sessions of this database wait for a named lock.
-fn waiting(database: &Database) -> i64 {
+fn waiter_count(database: &Database) -> i64 {
     let query = format!(
         "SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND STATE = 'User lock'",
         process_list(),

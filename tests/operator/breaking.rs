@@ -22,7 +22,7 @@ use testkit::{
 use crate::fixture::*;
 
 #[test]
-fn the_holder_is_killed_and_named_and_its_section_is_lost() {
+fn break_lock_kills_and_returns_the_holder_whose_section_is_then_lost() {
     let (name, _) = scoped("broken");
     let (entered, is_held) = channel();
     let (broken, is_broken) = channel::<()>();
@@ -50,7 +50,7 @@ fn the_holder_is_killed_and_named_and_its_section_is_lost() {
 }
 
 #[test]
-fn a_holder_that_was_looked_up_before_is_killed_and_nobody_else() {
+fn kill_holder_kills_a_session_only_if_it_still_holds_the_lock() {
     let name = scoped("looked_up").0;
     let gone = hold_elsewhere(name.as_str()).id;
     assert_free_soon(name.as_str());
@@ -62,7 +62,7 @@ fn a_holder_that_was_looked_up_before_is_killed_and_nobody_else() {
 }
 
 #[test]
-fn what_the_holder_had_not_committed_is_rolled_back_before_the_lock_is_free() {
+fn the_transaction_of_a_killed_holder_is_rolled_back_before_the_lock_is_free() {
     let (name, _) = scoped("uncommitted");
     let (table, mut elsewhere) = (fresh("broken"), hold_elsewhere(name.as_str()));
     elsewhere.conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE = InnoDB")).unwrap();
@@ -90,11 +90,11 @@ fn what_the_holder_had_not_committed_is_rolled_back_before_the_lock_is_free() {
 
 #[test]
 fn the_next_waiter_gets_the_lock_and_is_not_killed() {
-    let (name, ran) = (scoped("next").0, Order::default());
+    let (name, ran) = (scoped("next").0, RunOrder::default());
     let elsewhere = hold_elsewhere(name.as_str());
     let mut waiting = connect();
     let waiter = id(&mut waiting);
-    let thread = wait_elsewhere(waiting, &name, &ran);
+    let thread = spawn_waiter(waiting, &name, &ran);
     wait_until_waiting(waiter);
 
     let ended = break_lock(&mut operator(), &name).unwrap();
@@ -112,7 +112,7 @@ fn no_session_is_killed_for_a_free_lock() {
 }
 
 #[test]
-fn a_lock_of_ones_own_is_refused() {
+fn a_session_cannot_break_its_own_lock() {
     let (name, _) = scoped("own");
     let mut conn = operator();
     let own = id(&mut conn);
@@ -129,7 +129,7 @@ fn a_lock_of_ones_own_is_refused() {
 }
 
 #[test]
-fn a_holder_that_is_slow_to_die_is_awaited_for_ten_seconds() {
+fn break_lock_fails_after_ten_seconds_if_the_holder_does_not_die() {
     let (name, proxy) = (scoped("slow").0, InterruptingProxy::to(server().tcp_url()));
     let (_elsewhere, start) = (hold_elsewhere(name.as_str()), Instant::now());
     proxy.interrupt_silently(u32::MAX, "KILL");
@@ -152,7 +152,7 @@ fn breaking_locks_leaves_no_statements_prepared() {
 
 /// After a `KILL` has failed, the next one is sent with the setting that a Galera node without its majority needs.
 #[test]
-fn a_session_keeps_no_dirty_reads_after_a_kill() {
+fn wsrep_dirty_reads_does_not_stay_enabled_after_a_retried_kill() {
     if is_mysql() {
         return skip("MariaDB");
     }

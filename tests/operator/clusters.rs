@@ -21,19 +21,19 @@ use testkit::{
 use crate::report::*;
 
 #[test]
-fn a_replica_is_a_danger_and_grants_the_lock_that_is_held_on_the_primary() {
+fn a_replica_is_reported_as_a_danger_and_grants_a_lock_that_is_held_on_the_primary() {
     let servers: [_; 2] = primary_and_replicas();
     let [mut on_primary, mut on_replica] = servers.each_ref().map(connect_to);
     let report = server_report(&mut on_replica).unwrap();
-    assert_found(&report, Topic::Replica, Severity::Danger, "127.0.0.1");
-    assert_found(&report, Topic::ReadOnly, Severity::Danger, "`read_only`");
+    assert_finding(&report, Topic::Replica, Severity::Danger, "127.0.0.1");
+    assert_finding(&report, Topic::ReadOnly, Severity::Danger, "`read_only`");
     assert_eq!(server_report(&mut on_primary).unwrap().max_severity(), Severity::Info);
     assert_both_grant(&mut on_primary, &mut on_replica);
 }
 
 /// Documented in `docs/deployments.md`.
 #[test]
-fn a_promotion_frees_no_lock_and_a_section_on_a_demoted_primary_that_lives_on_ends_ok() {
+fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds() {
     let [primary, replica] = primary_and_replicas();
     let (mut on_replica, taken_before) = (connect_to(&replica), fresh("taken_before"));
     assert_eq!(get_lock(&mut on_replica, &taken_before, 0), Some(1));
@@ -62,7 +62,7 @@ fn a_promotion_frees_no_lock_and_a_section_on_a_demoted_primary_that_lives_on_en
 
 /// Galera on MariaDB, Group Replication on MySQL.
 #[test]
-fn a_node_of_a_multi_writer_cluster_is_a_danger() {
+fn a_node_of_a_multi_writer_cluster_is_reported_as_a_danger() {
     let (node, topic) = match is_mysql() {
         true => (start_group::<1>(Mode::MultiPrimary).into_iter().next().unwrap(), Topic::GroupReplication),
         false if galera_library().is_err() => return skip_without("Galera"),
@@ -70,13 +70,13 @@ fn a_node_of_a_multi_writer_cluster_is_a_danger() {
     };
     let mut conn = connect_to(&node);
     let report = server_report(&mut conn).unwrap();
-    assert_eq!(found(&report, topic).len(), 1, "{report}");
-    assert_found(&report, topic, Severity::Danger, if is_mysql() { "members: 1" } else { "my_wsrep_cluster" });
+    assert_eq!(findings_on(&report, topic).len(), 1, "{report}");
+    assert_finding(&report, topic, Severity::Danger, if is_mysql() { "members: 1" } else { "my_wsrep_cluster" });
     // A group has channels of its own.
     for mode in ["", "NO_BACKSLASH_ESCAPES"] {
         conn.batch_execute(&format!("SET SESSION sql_mode = '{mode}'")).unwrap();
         let report = server_report(&mut conn).unwrap();
-        assert_eq!(found(&report, Topic::Replica).len(), 0, "{mode}: {report}");
+        assert_eq!(findings_on(&report, Topic::Replica).len(), 0, "{mode}: {report}");
     }
     conn.batch_execute("CREATE TABLE test.written (n INT PRIMARY KEY)").expect("a node that can be written to");
 }

@@ -21,7 +21,7 @@ fn hold(server: &Server, lock: NamedLock) -> (u64, Guard) {
 }
 
 /// A session that waits for the lock, and then releases it.
-fn wait_for_lock(server: &Server, lock: &NamedLock) -> (u64, JoinHandle<Result<(), NamedLockError>>) {
+fn spawn_section(server: &Server, lock: &NamedLock) -> (u64, JoinHandle<Result<(), NamedLockError>>) {
     let mut conn = connect_to(server);
     let (id, lock) = (id(&mut conn), lock.clone().timeout(PATIENCE));
     (id, thread::spawn(move || lock.run(&mut conn, |_| Ok(()))))
@@ -57,18 +57,18 @@ fn waiters(family: &LockFamily) -> Vec<u64> {
 }
 
 #[test]
-fn permits_are_listed_with_their_holders_the_first_in_line_and_those_behind_it() {
+fn permits_are_listed_with_their_holders_the_first_in_line_and_the_other_waiters() {
     let server = with_performance_schema();
     let (mut conn, name) = (connect_to(server), fresh("Mail"));
     let permits = Permits::new(&name, 3).unwrap();
     let (one, one_guard) = hold(server, permits.permit());
     let (two, two_guard) = hold(server, permits.permits(2).unwrap());
-    let (first, first_thread) = wait_for_lock(server, &permits.permit());
+    let (first, first_thread) = spawn_section(server, &permits.permit());
     wait_for_family(&mut conn, &name, |family| first_in_line(family) == Some(first));
     let mut behind = Vec::new();
     let mut threads = vec![first_thread];
     for _ in 0..3 {
-        let (id, thread) = wait_for_lock(server, &permits.permit());
+        let (id, thread) = spawn_section(server, &permits.permit());
         behind.push(id);
         threads.push(thread);
         wait_for_family(&mut conn, &name, |family| waiters(family).len() == behind.len());
@@ -87,12 +87,12 @@ fn permits_are_listed_with_their_holders_the_first_in_line_and_those_behind_it()
 }
 
 #[test]
-fn an_exclusive_holder_is_listed_once_with_those_that_wait_for_it() {
+fn an_exclusive_holder_is_listed_once_with_its_waiters() {
     let server = with_performance_schema();
     let (mut conn, name) = (connect_to(server), fresh("index"));
     let lock = SharedLock::new(&name).unwrap();
     let (alone, guard) = hold(server, lock.exclusive());
-    let (waiter, thread) = wait_for_lock(server, &lock.shared());
+    let (waiter, thread) = spawn_section(server, &lock.shared());
     let family = wait_for_family(&mut conn, &name, |family| !waiters(family).is_empty());
     assert_eq!((family.kind, family.holders.len(), &family.first_in_line), (FamilyKind::Shared, 1, &None));
     let holder = &family.holders[0];
@@ -107,15 +107,15 @@ fn an_exclusive_holder_is_listed_once_with_those_that_wait_for_it() {
 }
 
 #[test]
-fn a_waiting_exclusive_section_is_first_in_line_with_what_it_has_so_far() {
+fn a_waiting_exclusive_section_is_listed_as_first_in_line_with_the_slots_it_already_holds() {
     let server = with_performance_schema();
     let (mut conn, name) = (connect_to(server), fresh("writer"));
     let lock = SharedLock::new(&name).unwrap();
     let (one, one_guard) = hold(server, lock.shared());
     let (two, two_guard) = hold(server, lock.shared());
-    let (writer, writer_thread) = wait_for_lock(server, &lock.exclusive());
+    let (writer, writer_thread) = spawn_section(server, &lock.exclusive());
     wait_for_family(&mut conn, &name, |family| first_in_line(family) == Some(writer));
-    let (reader, reader_thread) = wait_for_lock(server, &lock.shared());
+    let (reader, reader_thread) = spawn_section(server, &lock.shared());
     let family = wait_for_family(&mut conn, &name, |family| !waiters(family).is_empty());
     assert_eq!(ids_and_numbers(&family.holders), [(one, &[1][..]), (two, &[2])]);
     assert_eq!((first_in_line(&family), waiters(&family)), (Some(writer), vec![reader]));
@@ -134,32 +134,32 @@ fn a_waiting_exclusive_section_is_first_in_line_with_what_it_has_so_far() {
 }
 
 #[test]
-fn without_the_locks_of_waiters_the_first_in_line_is_known_and_those_behind_it_are_apart() {
+fn the_first_in_line_is_identified_even_if_the_server_does_not_report_the_locks_of_waiters() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
     let (mut conn, name) = (operator(), fresh("unassigned"));
     let permits = Permits::new(&name, 1).unwrap();
     let (holder, guard) = hold(server(), permits.permit());
-    let (first, first_thread) = wait_for_lock(server(), &permits.permit());
+    let (first, first_thread) = spawn_section(server(), &permits.permit());
     wait_for_family(&mut conn, &name, |family| first_in_line(family) == Some(first));
-    let (behind, behind_thread) = wait_for_lock(server(), &permits.permit());
+    let (behind, behind_thread) = spawn_section(server(), &permits.permit());
     wait_until_waiting(behind);
 
     // Once a second, the server looks whether its client is still there, and for that moment it does not wait.
-    let mut seen = GroupedLocks::default();
+    let mut list = GroupedLocks::default();
     wait_until("the one behind it to be listed", || {
-        seen = grouped(&mut conn);
-        seen.to_string().contains(&format!("awaited by connection {behind} "))
+        list = grouped(&mut conn);
+        list.to_string().contains(&format!("awaited by connection {behind} "))
     });
-    let unassigned: Vec<u64> = seen.unassigned_waiters.iter().map(|waiter| waiter.connection_id.get()).collect();
-    assert!(!unassigned.contains(&first), "{seen}");
+    let unassigned: Vec<u64> = list.unassigned_waiters.iter().map(|waiter| waiter.connection_id.get()).collect();
+    assert!(!unassigned.contains(&first), "{list}");
     let family = family(&mut conn, &name).unwrap();
     assert_eq!(ids_and_numbers(&family.holders), [(holder, &[1][..])]);
     assert_eq!(first_in_line(&family), Some(first));
     match is_mysql() {
         true => assert_eq!(waiters(&family), [behind]),
-        false => assert!(waiters(&family).is_empty() && unassigned.contains(&behind), "{seen}"),
+        false => assert!(waiters(&family).is_empty() && unassigned.contains(&behind), "{list}"),
     }
     drop(guard);
     first_thread.join().unwrap().unwrap();
@@ -167,7 +167,7 @@ fn without_the_locks_of_waiters_the_first_in_line_is_known_and_those_behind_it_a
 }
 
 #[test]
-fn the_lock_of_a_listed_holder_breaks_its_permit_only() {
+fn breaking_the_listed_lock_of_a_holder_kills_only_that_holder() {
     let (mut conn, name) = (operator(), fresh("broken"));
     let permits = Permits::new(&name, 2).unwrap();
     let (one, one_guard) = hold(server(), permits.permit());
@@ -189,47 +189,47 @@ fn the_lock_of_a_listed_holder_breaks_its_permit_only() {
 }
 
 #[test]
-fn a_lock_whose_name_only_looks_similar_stays_a_lock() {
+fn a_lock_whose_name_only_resembles_a_permit_or_shared_lock_is_not_grouped() {
     let (mut conn, scope) = (operator(), fresh("similar"));
     let names = ["order#1", "a:permit#x", "a:permit#0", "a:permit#65", "a:permit", "a:shared#01"];
     let names = names.map(|name| format!("{scope}:{name}"));
     for name in &names {
         get_lock(&mut conn, name, 0);
     }
-    let seen = grouped(&mut conn);
+    let list = grouped(&mut conn);
     let is_here = |name: &str| name.to_lowercase().starts_with(&scope.to_lowercase());
-    assert_eq!(seen.locks.iter().filter(|lock| is_here(&lock.name)).count(), names.len(), "{seen}");
-    assert!(!seen.families.iter().any(|family| is_here(family.name.as_str())), "{seen}");
+    assert_eq!(list.locks.iter().filter(|lock| is_here(&lock.name)).count(), names.len(), "{list}");
+    assert!(!list.families.iter().any(|family| is_here(family.name.as_str())), "{list}");
 }
 
 #[test]
-fn the_holders_are_queried_without_a_list_and_the_first_in_line_is_none_of_them() {
+fn holders_needs_no_privilege_and_excludes_the_first_in_line() {
     let (mut conn, name) = (connect_as(&fresh("nobody"), &[]), fresh("asked"));
     let permits = Permits::new(&name, 3).unwrap();
-    let mut asked = |lock: &NamedLock| -> Vec<u64> {
+    let mut holder_ids = |lock: &NamedLock| -> Vec<u64> {
         lock.holders(&mut conn).unwrap().iter().map(|holder| holder.connection_id.get()).collect()
     };
     let permit = permits.permit();
-    assert!(asked(&permit).is_empty());
+    assert!(holder_ids(&permit).is_empty());
     let (one, one_guard) = hold(server(), permit.clone());
     let (two, two_guard) = hold(server(), permits.permits(2).unwrap());
-    let (first, thread) = wait_for_lock(server(), &permits.permits(2).unwrap());
+    let (first, thread) = spawn_section(server(), &permits.permits(2).unwrap());
     wait_until("the first in line", || holder(&format!("{name}:permit#wait")) == Some(first));
-    assert_eq!(asked(&permit), [one, two]);
+    assert_eq!(holder_ids(&permit), [one, two]);
     drop(one_guard);
     wait_until("the first in line to have a permit", || holder(&format!("{name}:permit#1")) == Some(first));
-    assert_eq!(asked(&permit), [two]);
+    assert_eq!(holder_ids(&permit), [two]);
     drop(two_guard);
     thread.join().unwrap().unwrap();
 
     let lock = SharedLock::new(&name).unwrap();
     let (alone, guard) = hold(server(), lock.exclusive());
-    assert_eq!((asked(&lock.shared()), asked(&permit)), (vec![alone], vec![]));
+    assert_eq!((holder_ids(&lock.shared()), holder_ids(&permit)), (vec![alone], vec![]));
     drop(guard);
 
     let both = NamedLock::all_of([format!("{name}2"), format!("{name}1")]).unwrap();
     let (one, _one) = hold(server(), NamedLock::new(format!("{name}1")).unwrap());
-    assert_eq!(asked(&both), [one]);
+    assert_eq!(holder_ids(&both), [one]);
     let (two, _two) = hold(server(), NamedLock::new(format!("{name}2")).unwrap());
-    assert_eq!(asked(&both), [one, two]);
+    assert_eq!(holder_ids(&both), [one, two]);
 }

@@ -71,8 +71,8 @@ pub fn scoped(name: &str) -> (LockName, String) {
 }
 
 /// What is listed of this lock.
-pub fn state(seen: &NamedLocks, name: &LockName) -> Option<LockState> {
-    let listed = seen.with_prefix(name.as_str()).find(|lock| lock.name.eq_ignore_ascii_case(name.as_str()));
+pub fn listed_state(list: &NamedLocks, name: &LockName) -> Option<LockState> {
+    let listed = list.with_prefix(name.as_str()).find(|lock| lock.name.eq_ignore_ascii_case(name.as_str()));
     listed.cloned()
 }
 
@@ -84,14 +84,14 @@ pub fn wait_for_state(
     what: &str,
     shows: impl Fn(&LockState) -> bool,
 ) -> LockState {
-    wait_for_some(what, || state(&named_locks(conn).unwrap(), name).filter(&shows))
+    wait_for_some(what, || listed_state(&named_locks(conn).unwrap(), name).filter(&shows))
 }
 
 /// Connection ids in the order in which their sections ran.
-pub type Order = Arc<Mutex<Vec<u64>>>;
+pub type RunOrder = Arc<Mutex<Vec<u64>>>;
 
 /// A thread whose section waits for the lock.
-pub fn wait_elsewhere(mut conn: DbConnection, name: &LockName, ran: &Order) -> JoinHandle<Result<(), NamedLockError>> {
+pub fn spawn_waiter(mut conn: DbConnection, name: &LockName, ran: &RunOrder) -> JoinHandle<Result<(), NamedLockError>> {
     let (name, ran, own) = (name.clone(), Arc::clone(ran), id(&mut conn));
     std::thread::spawn(move || {
         conn.with_named_lock(&name, PATIENCE, |_| {

@@ -16,7 +16,7 @@ use testkit::{
 use crate::report::*;
 
 #[test]
-fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
+fn a_galera_node_without_its_majority_is_reported_as_a_danger_and_still_grants_locks() {
     if is_mysql() {
         return skip("MariaDB");
     } else if galera_library().is_err() {
@@ -25,13 +25,13 @@ fn a_galera_node_without_its_majority_is_a_danger_and_grants_the_lock() {
     let cluster = Cluster::start();
     let mut conn = connect_to(&cluster.nodes[0]);
     let report = server_report(&mut conn).unwrap();
-    assert_eq!(found(&report, Topic::Galera).len(), 1, "{report}");
+    assert_eq!(findings_on(&report, Topic::Galera).len(), 1, "{report}");
     conn.batch_execute("SET GLOBAL wsrep_desync = ON").unwrap();
     assert_eq!(get_lock(&mut conn, "granted_desynced", 0), Some(1));
     conn.batch_execute("SET GLOBAL wsrep_desync = OFF").unwrap();
     cluster.isolate_the_first();
     let report = server_report(&mut conn).unwrap();
-    assert_found(&report, Topic::Galera, Severity::Danger, "non-Primary");
+    assert_finding(&report, Topic::Galera, Severity::Danger, "non-Primary");
     assert_eq!(get_lock(&mut conn, "granted", 0), Some(1));
 
     // As the finding advises.

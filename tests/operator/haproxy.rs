@@ -52,7 +52,7 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
 
 /// Documented in `docs/deployments.md`.
 #[test]
-fn behind_haproxy_waiting_for_longer_than_its_timeout_is_broken_and_leaves_no_waiter() {
+fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_waiter() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
     let name = fresh("waiting");
     let mut conn = proxy.connect();

@@ -25,28 +25,30 @@ use testkit::{
 use crate::fixture::*;
 
 /// How long a query is asked over and over.
-const LONG_ENOUGH: Duration = Duration::from_secs(3);
+const MIN_DURATION: Duration = Duration::from_secs(3);
 
 /// Asks while another session interrupts, as often as it can. `ask` returns whether it got a response.
-fn under_a_rain_of_kill_query(
+fn repeat_under_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,
     mut query: impl FnMut(&mut DbConnection) -> bool,
 ) {
-    let (over, own) = (AtomicBool::new(false), id(conn));
+    let (is_done, own) = (AtomicBool::new(false), id(conn));
     let interruptions = Interruptions::on(conn);
     let (start, mut responded) = (Instant::now(), false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
                 // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer
                 // on a busy machine.
                 thread::sleep(Duration::from_micros(fastrand::u64(..1000 << start.elapsed().as_secs().min(10))));
             }
         });
-        let _over = scopeguard::guard((), |()| over.store(true, Ordering::Relaxed));
-        while start.elapsed() < LONG_ENOUGH || (!responded && start.elapsed() < PATIENCE) || interruptions.are_awaited()
+        let _stop_killer = scopeguard::guard((), |()| is_done.store(true, Ordering::Relaxed));
+        while start.elapsed() < MIN_DURATION
+            || (!responded && start.elapsed() < PATIENCE)
+            || interruptions.are_awaited()
         {
             responded |= query(conn);
         }
@@ -56,14 +58,14 @@ fn under_a_rain_of_kill_query(
 }
 
 #[test]
-fn a_list_that_kill_query_interrupts_lacks_no_lock_and_says_of_none_that_it_is_not_listed() {
+fn repeated_kill_query_never_hides_a_lock_or_makes_the_list_seem_unavailable() {
     let (name, _) = scoped("interrupted");
     let elsewhere = hold_elsewhere(name.as_str());
     assert_lists_under_kill_query(operator(), connect(), &name, elsewhere.id);
 }
 
 #[test]
-fn a_performance_schema_that_kill_query_interrupts_is_not_reported_as_switched_off() {
+fn repeated_kill_query_never_makes_the_performance_schema_seem_switched_off() {
     let server = start(&["--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON"]);
     let mut conn = connect_to(&server);
     let name = LockName::new("interrupted").unwrap();
@@ -73,9 +75,9 @@ fn a_performance_schema_that_kill_query_interrupts_is_not_reported_as_switched_o
 
 #[track_caller]
 fn assert_lists_under_kill_query(mut conn: DbConnection, killer: DbConnection, name: &LockName, holder: u64) {
-    under_a_rain_of_kill_query(&mut conn, killer, |conn| match named_locks(conn) {
-        Ok(seen) => {
-            let lock = state(&seen, name).expect("the lock is listed");
+    repeat_under_kill_query(&mut conn, killer, |conn| match named_locks(conn) {
+        Ok(list) => {
+            let lock = listed_state(&list, name).expect("the lock is listed");
             assert_eq!(lock.holder.expect("its holder is listed").connection_id, holder);
             true
         }
@@ -87,24 +89,24 @@ fn assert_lists_under_kill_query(mut conn: DbConnection, killer: DbConnection, n
 }
 
 #[test]
-fn a_report_that_kill_query_interrupts_has_every_finding() {
+fn repeated_kill_query_never_removes_a_finding_from_the_report() {
     let mut conn = connect();
-    let whole = server_report(&mut conn).unwrap();
-    under_a_rain_of_kill_query(&mut conn, connect(), |conn| {
+    let expected = server_report(&mut conn).unwrap();
+    repeat_under_kill_query(&mut conn, connect(), |conn| {
         let report = server_report(conn);
         report.is_ok_and(|report| {
-            assert_eq!(report, whole);
+            assert_eq!(report, expected);
             true
         })
     });
 }
 
 #[test]
-fn a_holder_that_is_queried_under_kill_query_is_returned() {
+fn repeated_kill_query_never_makes_a_held_lock_seem_free() {
     let mut conn = connect();
     let (name, _) = scoped("interrupted");
     let elsewhere = hold_elsewhere(name.as_str());
-    under_a_rain_of_kill_query(&mut conn, connect(), |conn| {
+    repeat_under_kill_query(&mut conn, connect(), |conn| {
         assert!(!name.is_free(conn).unwrap_or(false), "it is held");
         name.holder(conn).is_ok_and(|holder| {
             assert_eq!(holder.expect("a holder").connection_id, elsewhere.id);

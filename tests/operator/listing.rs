@@ -38,17 +38,17 @@ fn a_free_lock_is_not_listed() {
     let gone = hold_elsewhere(name.as_str()).id;
     // The list may have a lock for a moment after it is free.
     wait_until("its session to end", || holder(name.as_str()).is_none() && !is_alive(gone));
-    let seen = named_locks(&mut operator()).unwrap();
-    assert_eq!(seen.in_scope(&scope).collect::<Vec<_>>(), Vec::<&LockState>::new());
+    let list = named_locks(&mut operator()).unwrap();
+    assert_eq!(list.in_scope(&scope).collect::<Vec<_>>(), Vec::<&LockState>::new());
 }
 
 #[test]
-fn a_lock_of_this_very_session_is_listed() {
+fn a_lock_held_by_the_listing_session_is_listed() {
     let (name, _) = scoped("own");
     let mut conn = operator();
     get_lock(&mut conn, name.as_str(), 0);
     let statement = wait_for_some("the holder's statement", || {
-        let lock = state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
+        let lock = listed_state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
         let holder = lock.holder.expect("a holder");
         assert_eq!(holder.connection_id.get(), id(&mut conn));
         holder.statement
@@ -57,15 +57,15 @@ fn a_lock_of_this_very_session_is_listed() {
 }
 
 #[test]
-fn every_name_is_listed_as_it_is() {
+fn names_with_special_characters_are_listed_unchanged() {
     let scope = fresh("odd");
     let names = ["it's", "100%_", "ä ö", "a\\b", "`;--"].map(|name| LockName::scoped(&scope, name).unwrap());
     let mut conn = operator();
     for name in &names {
         get_lock(&mut conn, name.as_str(), 0);
     }
-    let seen = named_locks(&mut conn).unwrap();
-    let mut listed: Vec<&str> = seen.in_scope(&scope).map(|lock| lock.name.as_str()).collect();
+    let list = named_locks(&mut conn).unwrap();
+    let mut listed: Vec<&str> = list.in_scope(&scope).map(|lock| lock.name.as_str()).collect();
     let mut expected = names.each_ref().map(LockName::as_str);
     listed.sort_unstable();
     expected.sort_unstable();
@@ -73,7 +73,7 @@ fn every_name_is_listed_as_it_is() {
 }
 
 #[test]
-fn the_list_is_filtered_by_prefix_and_by_scope_in_whatever_letter_case() {
+fn the_list_is_filtered_by_prefix_and_by_scope_ignoring_case() {
     let scope = fresh("Filter");
     let mut conn = operator();
     for name in ["Import-1", "import-2", "export"] {
@@ -81,19 +81,19 @@ fn the_list_is_filtered_by_prefix_and_by_scope_in_whatever_letter_case() {
     }
     get_lock(&mut conn, &format!("{scope}x:import-3"), 0);
 
-    let seen = named_locks(&mut conn).unwrap();
-    assert_eq!(seen.in_scope(&scope).count(), 3);
-    assert_eq!(seen.in_scope(&scope.to_lowercase()).count(), 3);
-    assert_eq!(seen.with_prefix(&format!("{scope}:Import-")).count(), 2);
-    assert_eq!(seen.with_prefix(&scope).count(), 4);
-    assert_eq!(seen.with_prefix("").count(), seen.locks.len());
+    let list = named_locks(&mut conn).unwrap();
+    assert_eq!(list.in_scope(&scope).count(), 3);
+    assert_eq!(list.in_scope(&scope.to_lowercase()).count(), 3);
+    assert_eq!(list.with_prefix(&format!("{scope}:Import-")).count(), 2);
+    assert_eq!(list.with_prefix(&scope).count(), 4);
+    assert_eq!(list.with_prefix("").count(), list.locks.len());
 }
 
 /// The order has nothing else to follow: later connections ask first, all of them within a second or so.
 #[test]
 fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let server = with_performance_schema();
-    let (name, ran) = (LockName::new(fresh("queue")).unwrap(), Order::default());
+    let (name, ran) = (LockName::new(fresh("queue")).unwrap(), RunOrder::default());
     let mut holding = connect_to(server);
     get_lock(&mut holding, name.as_str(), 0);
 
@@ -105,7 +105,7 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     waiting[0].batch_execute("BEGIN").unwrap();
     while let Some(mut last) = waiting.pop() {
         expected.push(id(&mut last));
-        threads.push(wait_elsewhere(last, &name, &ran));
+        threads.push(spawn_waiter(last, &name, &ran));
         wait_for_state(&mut conn, &name, "one more waiter", |lock| lock.waiters.len() == expected.len());
     }
 
@@ -126,33 +126,33 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
 }
 
 #[test]
-fn waiters_of_which_the_server_does_not_say_for_what_are_listed_apart() {
+fn waiters_are_listed_as_unassigned_if_the_server_does_not_report_their_lock() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
     if is_mysql() {
         return skip("MariaDB"); // It always says.
     }
-    let (name, ran) = (LockName::new(fresh("unassigned_waiters")).unwrap(), Order::default());
+    let (name, ran) = (LockName::new(fresh("unassigned_waiters")).unwrap(), RunOrder::default());
     let holding = hold_elsewhere(name.as_str());
     let mut waiting = connect();
     let waiter = id(&mut waiting);
-    let thread = wait_elsewhere(waiting, &name, &ran);
+    let thread = spawn_waiter(waiting, &name, &ran);
     wait_until_waiting(waiter);
 
     let mut conn = operator();
     // Once a second, the server looks whether its client is still there, and for that moment it does not wait.
     wait_until("the waiter to be listed apart", || {
-        let seen = named_locks(&mut conn).unwrap();
-        assert_eq!(state(&seen, &name).expect("the lock is listed").waiters, []);
-        seen.unassigned_waiters.iter().any(|session| session.connection_id == waiter)
+        let list = named_locks(&mut conn).unwrap();
+        assert_eq!(listed_state(&list, &name).expect("the lock is listed").waiters, []);
+        list.unassigned_waiters.iter().any(|session| session.connection_id == waiter)
     });
     drop(holding);
     thread.join().unwrap().unwrap();
 }
 
 #[test]
-fn mariadbs_plugin_has_the_time_that_a_lock_has_been_held() {
+fn the_hold_time_is_listed_if_mariadbs_plugin_reports_it() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
@@ -164,15 +164,15 @@ fn mariadbs_plugin_has_the_time_that_a_lock_has_been_held() {
     let has_time = "SELECT COUNT(*) AS number FROM information_schema.COLUMNS \
                     WHERE TABLE_NAME = 'METADATA_LOCK_INFO' AND COLUMN_NAME = 'LOCK_TIME_MS'";
     let has_time = number(&mut conn, has_time) == Some(1);
-    let mut told = || state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed").held_for;
+    let mut held_for = || listed_state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed").held_for;
     if !has_time {
-        assert_eq!(told(), None);
+        assert_eq!(held_for(), None);
     } else {
-        wait_until("the time to pass", || told().expect("a time") > Duration::from_millis(100));
+        wait_until("the time to pass", || held_for().expect("a time") > Duration::from_millis(100));
         // Not that of its present statement.
         elsewhere.conn.batch_execute("SELECT 1").unwrap();
-        assert!(told() > Some(Duration::from_millis(100)));
-        assert!(told() < Some(SOON));
+        assert!(held_for() > Some(Duration::from_millis(100)));
+        assert!(held_for() < Some(SOON));
     }
 }
 

@@ -31,7 +31,7 @@ fn lock_name(what: &str) -> LockName {
 }
 
 /// Also in generic code, and in a task of another thread.
-async fn see<C: NamedLockConnection<Db>>(conn: &mut C, name: &LockName) -> (bool, Option<SessionInfo>) {
+async fn is_free_and_holder<C: NamedLockConnection<Db>>(conn: &mut C, name: &LockName) -> (bool, Option<SessionInfo>) {
     (is_free(conn, name).await.unwrap(), holder(conn, name).await.unwrap())
 }
 
@@ -40,7 +40,7 @@ async fn a_lock_reports_whether_it_is_free_and_who_holds_it() {
     let (name, pool) = (lock_name("asked"), bb8_of(1).await);
     let ask = async || {
         let (name, pool) = (name.clone(), pool.clone());
-        tokio::spawn(async move { see(&mut *pool.get().await.unwrap(), &name).await }).await.unwrap()
+        tokio::spawn(async move { is_free_and_holder(&mut *pool.get().await.unwrap(), &name).await }).await.unwrap()
     };
     assert_eq!(ask().await, (true, None));
     let elsewhere = hold_elsewhere(name.as_str());
@@ -63,10 +63,10 @@ async fn locks_are_listed_with_their_holders_and_waiters() {
     // Once a second, a session that waits looks after its client, and is not seen to wait for that moment.
     let is_listed = timeout(SOON, async {
         loop {
-            let seen = named_locks(&mut conn).await.unwrap();
-            let lock = seen.with_prefix(name.as_str()).next().expect("the lock");
+            let list = named_locks(&mut conn).await.unwrap();
+            let lock = list.with_prefix(name.as_str()).next().expect("the lock");
             assert_eq!(lock.holder.as_ref().unwrap().connection_id.get(), elsewhere.id);
-            if lock.waiters.iter().chain(&seen.unassigned_waiters).any(|session| session.connection_id == waiter) {
+            if lock.waiters.iter().chain(&list.unassigned_waiters).any(|session| session.connection_id == waiter) {
                 break;
             }
         }
@@ -77,7 +77,7 @@ async fn locks_are_listed_with_their_holders_and_waiters() {
 }
 
 #[tokio::test]
-async fn a_lock_is_broken_and_its_section_lost() {
+async fn break_lock_kills_the_holder_whose_section_is_then_lost() {
     let (name, mut conn) = (lock_name("broken"), operator().await);
     assert_eq!(break_lock(&mut conn, &name).await.unwrap(), None);
     let mut holding = connect().await;
@@ -95,7 +95,7 @@ async fn a_lock_is_broken_and_its_section_lost() {
 }
 
 #[tokio::test]
-async fn a_server_is_reported_on_as_to_blocking_connections() {
+async fn the_server_report_equals_that_of_a_blocking_connection() {
     let report = server_report(&mut connect().await).await.unwrap();
     assert_eq!(report.product, if is_mysql() { Product::MySql } else { Product::MariaDb });
     assert_eq!(report, diesel_named_lock::operator::server_report(&mut world::connect()).unwrap());
@@ -103,7 +103,7 @@ async fn a_server_is_reported_on_as_to_blocking_connections() {
 
 /// The server's number decides, since on these connections Diesel calls every error `Unknown`.
 #[tokio::test]
-async fn an_account_without_the_privileges_gets_the_grant() {
+async fn a_missing_privilege_returns_denied_with_a_grant_statement() {
     let (name, user, mut conn) = (lock_name("denied"), fresh("u"), operator().await);
     let elsewhere = hold_elsewhere(name.as_str());
     let create = format!("CREATE USER {user}@'%' IDENTIFIED BY 'x'");
@@ -134,16 +134,16 @@ async fn a_query_that_is_interrupted_is_retried() {
 }
 
 #[tokio::test]
-async fn dropped_at_any_await_a_list_leaves_a_connection_that_is_refused() {
+async fn dropping_named_locks_at_any_await_marks_the_connection_as_broken() {
     let (name, mut dropped) = (lock_name("dropped"), 0);
     for polls in 1.. {
         drop(operator().await);
         let mut conn = connect_slowly_to(server().tcp_url()).await;
-        let seen = polled(polls, named_locks(&mut conn)).await;
-        assert_eq!(is_marked(&mut conn), seen.is_none());
+        let list = polled(polls, named_locks(&mut conn)).await;
+        assert_eq!(is_marked(&mut conn), list.is_none());
         let section = conn.with_named_lock(&name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
-        if let Some(seen) = seen {
-            seen.unwrap();
+        if let Some(list) = list {
+            list.unwrap();
             section.unwrap();
             break;
         }
@@ -155,7 +155,7 @@ async fn dropped_at_any_await_a_list_leaves_a_connection_that_is_refused() {
 
 /// The application drops a query of its own: no list is made of the response to that one.
 #[tokio::test]
-async fn on_a_connection_that_is_out_of_step_nothing_is_listed() {
+async fn is_free_and_named_locks_fail_on_a_connection_with_an_unread_response() {
     let (name, mut conn) = (lock_name("out_of_step"), connect_slowly_to(server().tcp_url()).await);
     assert_eq!(polled(1, number(&mut conn, "SELECT 7 AS number")).await, None);
     let (free, listed) = (is_free(&mut conn, &name).await, named_locks(&mut conn).await);

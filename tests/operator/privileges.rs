@@ -19,7 +19,7 @@ fn grant_of<T: std::fmt::Debug>(outcome: Result<T, OperatorError>) -> String {
 
 /// The name of the account needs quoting.
 #[test]
-fn without_its_privilege_the_list_is_an_error_with_the_grant() {
+fn listing_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
@@ -32,7 +32,7 @@ fn without_its_privilege_the_list_is_an_error_with_the_grant() {
     assert_eq!(id(&mut conn), id(&mut conn), "the connection stays good");
     operator().batch_execute(&grant).unwrap_or_else(|error| panic!("{grant}: {error}"));
     let mut conn = reconnect_as(&account);
-    let lock = state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
+    let lock = listed_state(&named_locks(&mut conn).unwrap(), &name).expect("the lock is listed");
     assert_eq!(lock.holder.and_then(|holder| holder.user).as_deref(), Some("root"));
 }
 
@@ -47,7 +47,7 @@ fn one_lock_can_be_queried_without_any_privilege() {
 }
 
 #[test]
-fn without_its_privilege_a_lock_is_not_broken_and_the_error_has_the_grant() {
+fn breaking_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
     let (account, (name, _)) = (fresh("weak"), scoped("unbroken"));
     let mut conn = connect_as(&account, &[]);
     let mut holding = connect_as(&fresh("app"), &[]);
@@ -68,7 +68,7 @@ fn without_its_privilege_a_lock_is_not_broken_and_the_error_has_the_grant() {
 }
 
 #[test]
-fn a_holder_that_may_not_be_killed_and_releases_the_lock_by_itself_is_not_called_killed() {
+fn break_lock_returns_none_if_the_holder_releases_the_lock_after_a_denied_kill() {
     let (mut conn, mut holding) = (connect_as(&fresh("weak"), &[]), connect_as(&fresh("app"), &[]));
     let (name, _) = scoped("released");
     get_lock(&mut holding, name.as_str(), 0);
@@ -86,7 +86,7 @@ fn a_holder_that_may_not_be_killed_and_releases_the_lock_by_itself_is_not_called
 
 /// MySQL's own protection of those that have it (MySQL manual, "Account Categories").
 #[test]
-fn the_error_says_that_a_session_with_system_user_takes_more() {
+fn a_denied_kill_of_a_system_user_session_names_that_privilege() {
     let right = match is_mysql() {
         true if is_mysql_5_7() => "SUPER ON *.*",
         true => "CONNECTION_ADMIN ON *.*",

@@ -24,7 +24,7 @@ impl Proxy {
     /// The configuration is made from the proxy's port and a folder of its own. Returns `None` if the program is not
     /// installed.
     pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Option<Self> {
-        let unpacked = unpacked()?;
+        let unpacked = proxies_folder()?;
         let (port, folder) = (low_port(), tempfile::tempdir().expect("a folder"));
         let file = folder.path().join("proxy.conf");
         fs::write(&file, configuration(port, folder.path())).expect("a configuration");
@@ -68,7 +68,7 @@ pub fn upstream() -> String {
 }
 
 /// Returns the folder with HAProxy and MySQL Router, if they were fetched.
-pub fn unpacked() -> Option<PathBuf> {
+pub fn proxies_folder() -> Option<PathBuf> {
     let program = std::env::current_exe().expect("a path");
     program.ancestors().map(|target| target.join("proxies")).find(|folder| folder.join("bin").exists())
 }

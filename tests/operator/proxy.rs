@@ -23,7 +23,7 @@ use testkit::{
     world::*,
 };
 
-use crate::report::assert_found;
+use crate::report::assert_finding;
 
 /// What a packet of a client begins with (MySQL internals manual, "Command Phase").
 const COM_QUERY: u8 = 0x03;
@@ -100,11 +100,11 @@ fn read_packet(from: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 #[test]
-fn a_proxy_that_hands_out_sessions_by_the_statement_is_a_danger() {
+fn a_proxy_that_switches_sessions_between_statements_is_reported_as_a_danger() {
     let mut turns = [true, false].into_iter().cycle();
     let mut conn = connect_through([server(); 2], move |_| turns.next().unwrap());
     let report = server_report(&mut conn).unwrap();
-    assert_found(&report, Topic::Proxy, Severity::Danger, "several sessions");
+    assert_finding(&report, Topic::Proxy, Severity::Danger, "several sessions");
 }
 
 #[test]
@@ -127,7 +127,7 @@ mod clusters {
     }
 
     #[test]
-    fn a_proxy_that_splits_reads_from_writes_is_a_danger_and_gives_no_token() {
+    fn a_proxy_that_splits_reads_from_writes_is_reported_as_a_danger_and_next_token_fails() {
         let servers = primary_and_replicas::<2>();
         let table = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
         connect_to(&servers[0]).batch_execute(table).unwrap();
@@ -137,7 +137,7 @@ mod clusters {
             number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
             let error = conn.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap_err();
             assert!(error.to_string().contains("proxy"), "{error}");
-            assert_found(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
+            assert_finding(&server_report(&mut conn).unwrap(), Topic::Proxy, Severity::Danger, "several servers");
         }
     }
 }

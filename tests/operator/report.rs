@@ -16,13 +16,13 @@ use testkit::{
 
 use crate::fixture::*;
 
-pub fn found(report: &ServerReport, topic: Topic) -> Vec<&Finding> {
+pub fn findings_on(report: &ServerReport, topic: Topic) -> Vec<&Finding> {
     report.findings.iter().filter(|finding| finding.topic == topic).collect()
 }
 
 #[track_caller]
-pub fn assert_found(report: &ServerReport, topic: Topic, severity: Severity, what: &str) {
-    let found = found(report, topic);
+pub fn assert_finding(report: &ServerReport, topic: Topic, severity: Severity, what: &str) {
+    let found = findings_on(report, topic);
     let matches = |finding: &&Finding| finding.severity == severity && finding.to_string().contains(what);
     assert!(found.iter().any(matches), "no {severity} on {topic:?} with {what:?} in:\n{report}");
 }
@@ -33,8 +33,8 @@ fn a_standalone_server_has_only_informational_findings() {
     assert_eq!(report.max_severity(), Severity::Info, "{report}");
     assert_eq!(report.product, if is_mysql() { Product::MySql } else { Product::MariaDb });
     assert_eq!(report.version, server().version());
-    assert_found(&report, Topic::SeveralLocks, Severity::Info, "several");
-    assert_found(&report, Topic::IdleTimeout, Severity::Info, "28800s");
+    assert_finding(&report, Topic::SeveralLocks, Severity::Info, "several");
+    assert_finding(&report, Topic::IdleTimeout, Severity::Info, "28800s");
     assert!(report.to_string().starts_with(&format!("{} {}\n", report.product, report.version)));
 }
 
@@ -45,13 +45,13 @@ fn timeouts_that_are_too_short_for_long_sections_are_reported() {
     let limit = if is_mysql() { "max_execution_time = 60500" } else { "max_statement_time = 60.5" };
     conn.batch_execute(&format!("SET SESSION {limit}")).unwrap();
     let report = server_report(&mut conn).unwrap();
-    assert_found(&report, Topic::IdleTimeout, Severity::Warning, "90s");
+    assert_finding(&report, Topic::IdleTimeout, Severity::Warning, "90s");
     let severity = if is_mysql() { Severity::Info } else { Severity::Warning };
-    assert_found(&report, Topic::StatementTimeLimit, severity, "60.5s");
+    assert_finding(&report, Topic::StatementTimeLimit, severity, "60.5s");
     assert_eq!(report.max_severity(), Severity::Warning);
     if !is_mysql() {
         conn.batch_execute("SET SESSION idle_transaction_timeout = 30").unwrap();
-        assert_found(
+        assert_finding(
             &server_report(&mut conn).unwrap(),
             Topic::IdleTimeout,
             Severity::Warning,
@@ -66,16 +66,16 @@ fn autocommit_that_is_off_is_reported() {
     let server = start(&[]);
     let mut before = connect_to(&server);
     before.batch_execute("SET GLOBAL autocommit = OFF").unwrap();
-    assert_found(&server_report(&mut before).unwrap(), Topic::Autocommit, Severity::Warning, "new sessions");
+    assert_finding(&server_report(&mut before).unwrap(), Topic::Autocommit, Severity::Warning, "new sessions");
     let mut after = connect_to(&server);
-    assert_found(&server_report(&mut after).unwrap(), Topic::Autocommit, Severity::Danger, "this session");
+    assert_finding(&server_report(&mut after).unwrap(), Topic::Autocommit, Severity::Danger, "this session");
     after.batch_execute("SET GLOBAL autocommit = ON; SET SESSION autocommit = ON").unwrap();
-    assert_eq!(found(&server_report(&mut after).unwrap(), Topic::Autocommit), Vec::<&Finding>::new());
+    assert_eq!(findings_on(&server_report(&mut after).unwrap(), Topic::Autocommit), Vec::<&Finding>::new());
 }
 
 /// `SHOW` would say nothing, too.
 #[test]
-fn a_session_that_would_hide_rows_is_refused_instead_of_a_report_or_a_list_with_fewer() {
+fn the_report_and_the_list_fail_if_sql_select_limit_could_hide_rows() {
     let mut conn = connect();
     for limit in [0, 1, 1_000_000] {
         conn.batch_execute(&format!("SET SESSION sql_select_limit = {limit}")).unwrap();
@@ -92,16 +92,16 @@ fn a_session_that_would_hide_rows_is_refused_instead_of_a_report_or_a_list_with_
 }
 
 #[test]
-fn a_pool_of_few_threads_is_reported_and_is_enough_for_threads_that_wait_in_a_named_lock_pool() {
+fn a_small_server_thread_pool_is_reported_but_suffices_for_a_named_lock_pool() {
     if is_mysql() {
         return skip("MariaDB"); // There it is a plugin, for a server that Oracle sells.
     }
     let options = ["--thread-handling=pool-of-threads", "--thread-pool-max-threads=4"];
     let server = start(&options);
     let report = server_report(&mut connect_to(&server)).unwrap();
-    assert_found(&report, Topic::ThreadPool, Severity::Warning, "4 threads");
+    assert_finding(&report, Topic::ThreadPool, Severity::Warning, "4 threads");
     let report = server_report(&mut connect_to(&start(&options[..1]))).unwrap();
-    assert_found(&report, Topic::ThreadPool, Severity::Info, "65536 threads");
+    assert_finding(&report, Topic::ThreadPool, Severity::Info, "65536 threads");
 
     let connections = Pool::builder().max_size(8).build(Manager::new(server.url())).unwrap();
     let locks = NamedLockPool::new(connections);
@@ -118,12 +118,15 @@ fn a_pool_of_few_threads_is_reported_and_is_enough_for_threads_that_wait_in_a_na
 }
 
 #[test]
-fn what_the_account_may_not_see_is_reported_with_the_grant() {
+fn a_missing_privilege_for_the_replica_check_is_reported_with_a_grant_statement() {
     let account = fresh("blind");
     let report = server_report(&mut connect_as(&account, &[])).unwrap();
-    assert_found(&report, Topic::Replica, Severity::Warning, "GRANT ");
-    let advice = &found(&report, Topic::Replica)[0].advice;
+    assert_finding(&report, Topic::Replica, Severity::Warning, "GRANT ");
+    let advice = &findings_on(&report, Topic::Replica)[0].advice;
     let grant = &advice[advice.find("GRANT ").unwrap()..];
     operator().batch_execute(grant).unwrap_or_else(|error| panic!("{grant}: {error}"));
-    assert_eq!(found(&server_report(&mut reconnect_as(&account)).unwrap(), Topic::Replica), Vec::<&Finding>::new());
+    assert_eq!(
+        findings_on(&server_report(&mut reconnect_as(&account)).unwrap(), Topic::Replica),
+        Vec::<&Finding>::new()
+    );
 }

@@ -15,11 +15,11 @@ use diesel_named_lock::{
 
 use testkit::world::*;
 
-use crate::{proxies::*, report::assert_found};
+use crate::{proxies::*, report::assert_finding};
 
 /// Its configuration besides what every one needs: of `[routing]`, and other sections.
 fn router(routing: &str, others: &str) -> Option<Proxy> {
-    let (upstream, unpacked) = (upstream(), unpacked()?);
+    let (upstream, unpacked) = (upstream(), proxies_folder()?);
     Proxy::start("mysqlrouter", |port, folder| {
         let (folder, unpacked) = (folder.display(), unpacked.display());
         format!(
@@ -39,12 +39,12 @@ fn mysql_router_is_recognized_by_its_connection_attributes() {
     }
     let Some(router) = router("", "") else { return skip_without("MySQL Router") };
     let report = server_report(&mut router.connect()).unwrap();
-    assert_found(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
+    assert_finding(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
 }
 
 /// A statement that fails after its columns were told is too much for it, and it cuts the connection.
 #[test]
-fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_seconds_are_a_timeout() {
+fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_seconds_return_timeout() {
     if !is_mysql() {
         return skip("MySQL");
     }
@@ -61,7 +61,7 @@ fn behind_mysql_router_a_fraction_of_a_second_that_runs_out_is_broken_and_whole_
 
 /// It keeps a session for the client from the first prepared statement on.
 #[test]
-fn behind_a_mysql_router_that_shares_sessions_a_section_has_one_of_its_own() {
+fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session() {
     if !is_mysql() {
         return skip("MySQL");
     }

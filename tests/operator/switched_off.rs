@@ -15,7 +15,7 @@ use crate::fixture::*;
 
 /// Each in turn, since each is of the whole server.
 #[test]
-fn what_is_switched_off_is_reported_with_the_statement_that_switches_it_on() {
+fn a_disabled_lock_list_is_reported_with_the_statement_that_enables_it() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
@@ -37,13 +37,13 @@ fn what_is_switched_off_is_reported_with_the_statement_that_switches_it_on() {
         };
         conn.batch_execute(remedy).unwrap_or_else(|error| panic!("{remedy}: {error}"));
         assert_eq!(get_lock(&mut conn, name.as_str(), 0), Some(1));
-        assert!(state(&named_locks(&mut conn).unwrap(), &name).is_some(), "after {remedy}");
+        assert!(listed_state(&named_locks(&mut conn).unwrap(), &name).is_some(), "after {remedy}");
         assert_eq!(release_lock(&mut conn, name.as_str()), Some(1));
     }
 }
 
 #[test]
-fn a_server_without_performance_schema_has_an_error_of_its_own() {
+fn a_server_without_performance_schema_returns_list_unavailable_with_a_remedy() {
     let server = start(&["--performance-schema=OFF"]);
     let outcome = named_locks(&mut connect_to(&server));
     let Err(error @ OperatorError::ListUnavailable { .. }) = outcome else { panic!("{outcome:?}") };
@@ -53,7 +53,7 @@ fn a_server_without_performance_schema_has_an_error_of_its_own() {
 
 /// Documented at `named_locks`.
 #[test]
-fn a_lock_that_was_taken_before_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
+fn a_lock_acquired_before_listing_was_enabled_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
@@ -66,5 +66,5 @@ fn a_lock_that_was_taken_before_is_seen_by_mariadbs_plugin_but_not_by_the_perfor
     get_lock(&mut conn, name.as_str(), 0);
     let switch_on = if is_mysql() { INSTRUMENT } else { "INSTALL SONAME 'metadata_lock_info'" };
     conn.batch_execute(&format!("SET @on = 'YES'; {switch_on}")).unwrap();
-    assert_eq!(state(&named_locks(&mut conn).unwrap(), &name).is_some(), !is_mysql());
+    assert_eq!(listed_state(&named_locks(&mut conn).unwrap(), &name).is_some(), !is_mysql());
 }

@@ -31,7 +31,7 @@ pub mod timer;
 pub mod two_schedules;
 
 #[test]
-fn the_recipes_are_those_of_the_guides() {
+fn each_copied_recipe_appears_verbatim_in_its_guide() {
     let read = |path: &str| std::fs::read_to_string(path).unwrap();
     for (recipe, page) in [
         ("async_helper", "docs/async.md"),

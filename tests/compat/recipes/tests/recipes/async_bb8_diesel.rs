@@ -16,7 +16,7 @@ async fn async_bb8_diesel_runs_a_section_in_run() {
             conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
         }
     };
-    let (session, seen) = pool.get().await.unwrap().run(section).await.unwrap();
-    assert_eq!(seen, Some(session));
+    let (session, seen_holder) = pool.get().await.unwrap().run(section).await.unwrap();
+    assert_eq!(seen_holder, Some(session));
     assert_free(&name);
 }

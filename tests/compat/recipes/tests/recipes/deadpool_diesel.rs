@@ -23,8 +23,8 @@ async fn deadpool_diesel_runs_a_section_in_interact() {
             conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
         }
     };
-    let (session, seen) = conn.interact(section).await.unwrap().unwrap();
-    assert_eq!(seen, Some(session));
+    let (session, seen_holder) = conn.interact(section).await.unwrap().unwrap();
+    assert_eq!(seen_holder, Some(session));
     assert_free(&name);
 }
 

@@ -11,7 +11,7 @@ use testkit::{
 };
 
 #[test]
-fn diesel_tracing_has_sections_with_several_locks() {
+fn diesel_tracing_runs_a_section_with_several_locks() {
     let names = [fresh("a"), fresh("b")];
     let mut conn = InstrumentedMysqlConnection::establish(server().url()).unwrap();
     let section = NamedLock::all_of(names.clone()).unwrap().run(&mut conn, |conn| {
@@ -24,7 +24,7 @@ fn diesel_tracing_has_sections_with_several_locks() {
 }
 
 #[test]
-fn diesel_tracing_has_pools_of_locks() {
+fn diesel_tracing_works_in_a_named_lock_pool() {
     let name = fresh("pool");
     let manager = ConnectionManager::<InstrumentedMysqlConnection>::new(server().url());
     let locks = NamedLockPool::new(Pool::builder().max_size(1).build(manager).unwrap());
@@ -34,7 +34,7 @@ fn diesel_tracing_has_pools_of_locks() {
 }
 
 #[test]
-fn diesel_tracing_gets_the_hook_for_failed_statements_unless_it_has_one() {
+fn diesel_tracing_recovers_from_a_failed_statement_and_keeps_a_custom_hook() {
     assert_no_hang(|| {
         let lock = NamedLock::new(fresh("hook")).unwrap();
         let [mut plain, mut hooked] = [(); 2].map(|()| InstrumentedMysqlConnection::establish(server().url()).unwrap());

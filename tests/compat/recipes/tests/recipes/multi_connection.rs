@@ -10,7 +10,7 @@ enum AnyConnection {
 }
 
 #[test]
-fn multi_connection_has_sections_on_its_mysql_variant() {
+fn multi_connection_runs_a_section_on_its_mysql_variant() {
     let name = fresh("multi");
     let AnyConnection::Mysql(conn) = &mut AnyConnection::establish(server().url()).unwrap();
     let held = conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>(holder(&name) == Some(id(conn))));

@@ -23,7 +23,7 @@ async fn rocket_runs_a_section_in_run() {
             conn.with_named_lock(&*name, SOON, |conn| Ok::<_, NamedLockError>((id(conn), holder(&name))))
         }
     };
-    let (session, seen) = Shop::get_one(&rocket).await.unwrap().run(section).await.unwrap();
-    assert_eq!(seen, Some(session));
+    let (session, seen_holder) = Shop::get_one(&rocket).await.unwrap().run(section).await.unwrap();
+    assert_eq!(seen_holder, Some(session));
     assert_free(&name);
 }
