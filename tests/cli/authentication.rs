@@ -1,4 +1,4 @@
-//! The authentication plugins that the servers ship.
+//! Tests logins with the authentication plugins that MySQL and MariaDB ship.
 
 use diesel::connection::SimpleConnection;
 use testkit::world::*;
@@ -13,7 +13,8 @@ pub fn has_parsec() -> bool {
     !server_is_one_of(&["10.", "11.4"])
 }
 
-/// Returns how an account is identified, the library with its plugin, and whether the password `right` logs in.
+/// Returns one case per plugin: the `IDENTIFIED` clause of the account, the library to install first, and whether
+/// `named-lock` can log in with the password `right`.
 fn plugins() -> Vec<(&'static str, Option<&'static str>, bool)> {
     let mut plugins = Vec::new();
     if is_mysql() {

@@ -1,4 +1,4 @@
-//! `break`.
+//! Tests `named-lock break`, which kills the session that holds a lock.
 
 use testkit::world::{assert_free_soon, fresh, hold_elsewhere, holder};
 

@@ -1,4 +1,4 @@
-//! Servers with certificates as operators make them.
+//! Tests TLS connections to servers with the kinds of certificates that operators typically create.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,8 @@ use testkit::world::skip;
 
 use crate::fixture::*;
 
-/// No certificate is for the server's name. That of version 1 is made as in MariaDB's manual.
+/// A script that creates the test certificates, none of which matches the server's host name. The X.509 version 1
+/// certificate is created in the way that MariaDB's manual describes.
 const OPENSSL: &str = "set -e
     openssl genrsa -out key.pem 2048
     for name in ca other; do openssl req -x509 -key key.pem -subj /CN=$name -out $name.pem; done
@@ -20,7 +21,7 @@ const OPENSSL: &str = "set -e
     openssl req -x509v1 -config /dev/null -in request.pem -CA ca.pem -CAkey key.pem -set_serial 2 -out version_1.pem ||
         openssl x509 -req -in request.pem -CA ca.pem -CAkey key.pem -set_serial 2 -out version_1.pem";
 
-/// Its account `app` can log in only with encryption.
+/// A server with an account `app` that can log in only over TLS.
 struct TlsServer {
     server: Server,
     folder: TempDir,
@@ -41,6 +42,7 @@ impl TlsServer {
         Some(Self { server, folder })
     }
 
+    /// Writes the login of `app` and `options` to the option file `my.cnf`, and runs `command` in that file's folder.
     fn finish(&self, mut command: Command, options: &str) -> Finished {
         let login = format!("[client]\nhost=127.0.0.1\nport={}\nuser=app\npassword=secret", port(&self.server));
         fs::write(self.folder.path().join("my.cnf"), format!("{login}\n{options}\n")).unwrap();
@@ -97,7 +99,7 @@ fn an_option_file_never_weakens_the_tls_settings_of_the_url() {
     assert_eq!(server.finish(at_localhost, &format!("socket={}", socket(&server.server))).status, 0);
 }
 
-/// After `max_connect_errors` of them, the server would block the host.
+/// Failed handshakes matter because the server blocks a host after `max_connect_errors` of them.
 #[test]
 fn verify_ca_connects_without_a_failed_handshake() {
     let Some(server) = TlsServer::start("signed.pem") else { return skip("a server with TLS") };

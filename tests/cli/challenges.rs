@@ -1,4 +1,5 @@
-//! Logins by ed25519 and PARSEC whose challenge ends in a zero byte, which the driver drops.
+//! Tests logins with MariaDB's ed25519 and PARSEC plugins when the server's random challenge ends in a zero byte. The
+//! driver drops the last byte of such a "zero challenge", so the login fails.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ use testkit::{challenges::ChallengeRelay, program::Program, world::*};
 
 use crate::{authentication::has_parsec, fixture::*, login::url_of, top::Top};
 
-/// Runs `test` with the account `app:right` of each plugin, and a session of root that holds the lock `held`.
+/// Runs `test` once per plugin, on a new server where the account `app` has the password `right`. The closure also gets
+/// a root connection that holds the lock `held`.
 fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
     if is_mysql() {
         return skip("MariaDB");
@@ -28,7 +30,8 @@ fn with_each_plugin(test: impl Fn(&str, &ChallengeRelay, MysqlConnection)) {
     }
 }
 
-/// When this fails with a new driver, the workaround and its line in `deployments.md` can go.
+/// If this test fails after a driver upgrade, the driver's bug is fixed. Then remove our workaround, and the note about
+/// the bug in `docs/deployments.md`.
 #[test]
 fn the_driver_fails_a_login_whose_challenge_ends_in_zero() {
     with_each_plugin(|_, relay, _| {
@@ -61,7 +64,7 @@ fn a_failed_first_login_with_a_password_is_retried_once() {
 fn top_reconnects_despite_zero_challenges_but_stops_sending_an_outdated_password() {
     with_each_plugin(|plugin, relay, mut root| {
         let top = Top::start_with(tool_at(&url_of("app:right", relay.url()), &["top"]), 24);
-        // The first screen comes from another connection than the refreshes.
+        // `top` uses one connection for its first screen and another for the refreshes, so wait for a refresh.
         wait_until("a refresh", || top.times_drawn("held") > 1);
         for name in ["first", "second"] {
             relay.end_in_zero(2);
@@ -84,7 +87,8 @@ fn a_password_that_the_server_does_not_have_yet_is_not_tried_twice_in_a_row() {
         let top = Top::start_with(tool_at(&url_of("app", relay.url()), &arguments), 24);
         wait_until("a refresh", || top.times_drawn("held") > 1);
         fs::write(&file, "new").unwrap();
-        // Besides the new password and the success, only the challenge that ends in zero may cost a login.
+        // Allow one failed login with the new password and one successful login with the old one. The only other login
+        // that may fail is the one whose challenge ends in zero.
         for (name, zeros) in [("first", 0), ("second", 1)] {
             let before = relay.logins();
             relay.end_in_zero(zeros);

@@ -1,4 +1,4 @@
-//! Password files, option files and env files.
+//! Tests the options `--password-file`, `--defaults-file` and `--env-file`.
 
 use std::fs;
 
@@ -9,6 +9,7 @@ use crate::{
     login::{ENCODED_PASSWORD, PASSWORD, account, url_of},
 };
 
+/// Runs `named-lock holder`, and passes a file that contains `content` as the value of `option`.
 fn log_in(url: &str, option: &str, content: impl AsRef<[u8]>) -> Finished {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, content).unwrap();

@@ -1,4 +1,4 @@
-//! As cron runs it: without an environment, and without a terminal.
+//! Tests `named-lock` under the conditions of cron, which provides no terminal and no environment.
 
 use rustix::process::Signal;
 use testkit::{
@@ -9,7 +9,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// The commands that need a server, with what else they need.
+/// Minimal command lines for subcommands that need a server.
 const SERVER_COMMANDS: [&[&str]; 5] = [
     &["list"],
     &["holder", "x"],

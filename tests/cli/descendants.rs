@@ -1,4 +1,7 @@
-//! `run`: the command's work never continues without the lock.
+//! Tests that `named-lock run` does not let the command or its descendants keep working without the lock.
+//!
+//! A run has two processes besides the command. The *launcher* is the process that the user started. Its child, the
+//! *supervisor*, holds the lock and runs the command.
 
 use std::fs;
 
@@ -7,7 +10,7 @@ use testkit::{program::Program, proxy::Proxy, world::*};
 
 use crate::{fixture::*, terminal::Terminal};
 
-/// Returns the process id that a script prints as `label=…;`.
+/// Waits until the program prints `label=PID;`, and returns that process ID.
 #[track_caller]
 pub fn pid(program: &Program, label: &str) -> Pid {
     let find = || {
@@ -26,7 +29,7 @@ pub fn is_running(pid: Pid) -> bool {
     !matches!(state(pid), None | Some('Z' | 'X'))
 }
 
-/// Waits until no thread of the process has anything to do.
+/// Waits until all threads of the process are sleeping.
 fn wait_until_asleep(pid: Pid) {
     wait_until("the process to sleep", || {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("a process that runs").flatten();
@@ -35,13 +38,14 @@ fn wait_until_asleep(pid: Pid) {
     });
 }
 
-/// Waits until the supervisor has acted on a signal that the launcher has received, which wakes one after the other.
+/// Waits until the supervisor has handled a signal that was sent to the launcher. The signal first wakes the launcher,
+/// which then wakes the supervisor.
 fn wait_until_handled(launcher: Pid, supervisor: Pid) {
-    // Each is checked twice, because a thread may wake one that was checked before it.
+    // Check each process twice, because one of its threads may wake another thread that we have already checked.
     [launcher, launcher, supervisor, supervisor].into_iter().for_each(wait_until_asleep);
 }
 
-/// Returns when `./step` runs.
+/// Starts `named-lock run`, and waits until the script `./step` is running. Also returns the script's process ID.
 fn start(name: &str, arguments: &[&str]) -> (Program, Pid) {
     let program = Program::start(&mut tool(&[&["run", name], arguments].concat()));
     let step = pid(&program, "step");
@@ -123,7 +127,8 @@ fn the_children_of_a_crashed_command_are_stopped_before_the_release() {
 #[test]
 fn a_partitioned_host_kills_its_command_before_the_server_frees_the_lock() {
     let (name, proxy) = (fresh("vanished"), Proxy::to(server()));
-    // The work is killed a sixth of the idle limit before the lock is free, which must be enough on a busy machine.
+    // The command is killed one sixth of the idle limit before the server frees the lock. A limit of 30 seconds makes
+    // that margin large enough for a busy machine.
     let (mut program, step) = start(&name, &["--url", proxy.url(), "--idle-limit", "30", "--grace", "1h", "./job"]);
     proxy.partition();
     assert_eq!(get_lock(&mut connect(), &name, 60), Some(1));
@@ -132,7 +137,7 @@ fn a_partitioned_host_kills_its_command_before_the_server_frees_the_lock() {
     assert_eq!(program.status(), 76);
 }
 
-/// Only MySQL shows the variables of another session.
+/// This test needs MySQL, because MariaDB does not show the variables of another session.
 #[test]
 fn the_idle_limit_is_a_minute_by_default() {
     if !is_mysql() {
@@ -223,7 +228,7 @@ fn ctrl_c_releases_the_lock_and_stops_the_calling_script() {
     let (mut terminal, mut program) = Terminal::start(shell(script).arg(&name));
     terminal.type_in("ping\n");
     program.stdout.wait_for("pong");
-    // A shell that does not yet wait for its child would die at once.
+    // Wait until the shell is blocked on its child. Before that, Ctrl-C would kill the shell immediately.
     wait_until_asleep(pid(&program, "shell"));
     terminal.type_in("\x03");
     assert_eq!(program.status(), 128 + 2);
@@ -238,7 +243,7 @@ fn ctrl_c_also_ends_background_jobs_that_ignore_sigint() {
     let [supervisor, step] = ["supervisor", "step"].map(|label| pid(&program, label));
     let launcher = getpgid(Some(step)).unwrap();
     terminal.type_in("\x03");
-    // The terminal sends the signal, then shows the key.
+    // The terminal echoes `^C` only after it has sent the signal.
     program.stdout.wait_for("^C");
     wait_until_handled(launcher, supervisor);
     terminal.type_in("\n");
@@ -246,13 +251,15 @@ fn ctrl_c_also_ends_background_jobs_that_ignore_sigint() {
     assert!(!is_running(step));
 }
 
-/// Like `su -c`, the shell in the middle starts its step in a new session, and outlives a signal for a while.
+/// The script `su` imitates `su -c`: it starts `./step` in a new session, and keeps running for a while after it gets a
+/// signal.
 #[test]
 fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the_group() {
     let su = r#"trap 'trap "" TERM; read line; exit 1' INT TERM; exec 3<&0; echo "su=$$;"; setsid ./step <&3 & wait"#;
     let script = r#"echo "supervisor=$PPID;"; sh -c "$SU"; echo next"#;
-    // TERM ends the command at once, so its grace must not expire. After Ctrl-C, the command waits for the shell in the
-    // middle. Only then does the grace begin, after which the step gets its signal.
+    // SIGTERM ends the command immediately, so that case needs a grace period that does not expire. After Ctrl-C, the
+    // command first waits for `su`. The grace period begins only then, and `./step` is signalled when it expires, so
+    // that case needs a short one.
     for (is_ctrl_c, grace) in [(true, "1"), (false, "1h")] {
         let name = fresh("su");
         let mut command = tool(&["run", &name, "--grace", grace, "-c", script]);
@@ -267,7 +274,7 @@ fn a_step_in_another_session_is_stopped_before_the_release_after_a_signal_to_the
         }
         wait_until_handled(launcher, supervisor);
         assert_still_held(&name);
-        // One line ends the shell in the middle, and one the step's cleanup.
+        // The first line of input ends `su`, and the second ends the cleanup of `./step`.
         terminal.type_in("\n\n");
         program.status();
         assert!(!is_running(step), "{}", program.stdout);
@@ -305,7 +312,8 @@ fn a_background_process_keeps_running_after_the_command_exits_by_itself() {
 #[test]
 fn run_reaps_orphans_as_the_first_process_of_a_container() {
     let Some(mut container) = container() else { return skip("user namespaces") };
-    // A zombie can still be signalled. One is a descendant of the command, and one is not.
+    // `kill` succeeds on a zombie, so each loop ends only once its orphan is reaped. One orphan is a descendant of the
+    // command, and the other is not.
     let script = r#"sleep 240 & export OTHER=$!; exec named-lock run $0 -c '
         for orphan in $OTHER $(sleep 240 >/dev/null & echo $!); do while kill $orphan; do sleep 0.05; done; done'"#;
     container.args(["sh", "-c", script, &fresh("init")]);

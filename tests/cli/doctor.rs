@@ -1,4 +1,4 @@
-//! `doctor`: the check of a monitor.
+//! Tests `named-lock doctor`, which checks a server for a monitoring system.
 
 use diesel::connection::SimpleConnection;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use test_server::Server;
 
 use crate::fixture::*;
 
-/// Exit status, first word, and the same in JSON.
+/// Asserts that `doctor` exits with `status` and reports `word` as its verdict, both as text and as JSON.
 #[track_caller]
 fn assert_doctor_reports(server: &Server, status: i32, word: &str) {
     let text = finish(tool_at(server.url(), &["doctor"]));

@@ -1,4 +1,4 @@
-//! Permits and shared locks in `list`, and for `holder` and `break`.
+//! Tests how `list`, `holder` and `break` treat permits and shared locks.
 
 use diesel::MysqlConnection;
 use diesel_named_lock::{
@@ -15,7 +15,8 @@ fn hold(lock: NamedLock) -> (u64, NamedLockGuard<MysqlConnection>) {
     (guard.connection_id().get(), guard)
 }
 
-/// The first four words of each row of this family.
+/// Runs `list`, and returns the rows for the permits or the shared lock called `name`. Each row is cut to four words
+/// and converted to lower case.
 fn rows(name: &str) -> Vec<String> {
     listing_server();
     let list = finish(tool(&["list"]));
@@ -83,7 +84,7 @@ fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
     assert_eq!(family["holders"][0]["exclusive"], true);
 }
 
-/// Also MySQL's list, which has lower case.
+/// The name contains a capital letter because MySQL lists names in lower case, and those must work too.
 #[test]
 fn holder_and_break_accept_the_listed_name_of_a_permit() {
     let name = fresh("Broken");

@@ -1,4 +1,4 @@
-//! `run --fenced`.
+//! Tests `named-lock run --fenced`, which passes a fencing token to the command.
 
 use testkit::{
     database::{Database, database},

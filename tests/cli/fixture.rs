@@ -1,4 +1,4 @@
-//! The program, and servers for it.
+//! Helpers that run `named-lock` and prepare servers for it.
 
 use std::{env, path::Path, process::Command, sync::OnceLock};
 
@@ -15,7 +15,7 @@ pub const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/script
 pub const SUBCOMMANDS: [&str; 11] =
     ["run", "list", "top", "doctor", "break", "holder", "quorum", "jobs", "init", "man", "completions"];
 
-/// To be run on the test server.
+/// Returns a command that runs `named-lock` against the shared test server.
 pub fn tool(arguments: &[&str]) -> Command {
     tool_at(server().url(), arguments)
 }
@@ -43,38 +43,40 @@ pub fn container() -> Option<Command> {
     Some(command)
 }
 
-/// It runs in the folder `scripts`, and finds `named-lock` and the test server.
+/// Returns a command that runs in [`SCRIPTS`], with `named-lock` on its `PATH` and the shared test server as its
+/// `DATABASE_URL`.
 fn program(name: &str) -> Command {
     let built = Path::new(env!("CARGO_BIN_EXE_named-lock")).parent().expect("a folder");
     let path = format!("{}:{}", built.display(), env::var("PATH").expect("a PATH"));
-    // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
+    // A test run in the background or under nohup ignores some signals, and child processes would inherit that.
+    // `--default-signal` restores the default handling.
     let mut command = Command::new("env");
     command.args(["--default-signal", name]).current_dir(SCRIPTS);
     command.envs([("PATH", &*path), ("SHELL", "/bin/sh"), ("DATABASE_URL", server().url())]);
     command
 }
 
-/// Without any environment.
+/// Returns a command that runs `named-lock` with an empty environment.
 pub fn bare_tool(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_named-lock"));
     command.args(arguments).env_clear();
     command
 }
 
-/// Runs it to its end.
+/// Runs the command, waits until it exits, and returns its status and output.
 #[track_caller]
 pub fn finish(mut command: Command) -> Finished {
     Program::start(&mut command).finish()
 }
 
-/// One line, by this program, and no panic.
+/// Asserts that `stderr` is a single message from `named-lock`, with no panic output, and that it contains `part`.
 #[track_caller]
 pub fn assert_one_message(stderr: &str, part: &str) {
     assert!(stderr.starts_with("named-lock: ") && stderr.lines().count() == 1, "{stderr}");
     assert!(stderr.contains(part), "{stderr:?} does not say {part:?}");
 }
 
-/// A server of a test's own, as it comes: MariaDB does not list its locks.
+/// Starts a server for a single test. The server has default settings, so MariaDB can't list its locks yet.
 pub fn private_server() -> Server {
     Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}"))
 }
@@ -98,14 +100,14 @@ pub fn enable_lock_listing(conn: &mut MysqlConnection) {
     }
 }
 
-/// From here on, the shared server lists its locks.
+/// Enables the listing of locks on the shared server, and returns that server.
 pub fn listing_server() -> &'static Server {
     static PREPARED: OnceLock<()> = OnceLock::new();
     PREPARED.get_or_init(|| enable_lock_listing(&mut connect()));
     server()
 }
 
-/// Makes the tables as the program says.
+/// Creates or upgrades the crate's tables by executing the SQL that `named-lock init` prints.
 pub fn init(database: &Database, options: &[&str]) {
     let printed = finish(bare_tool(&[&["init"], options].concat()));
     assert_eq!(printed.status, 0, "{}", printed.stderr);

@@ -1,10 +1,11 @@
-//! The command lines of flock(1), side by side with flock.
+//! Tests that `named-lock run` accepts the command lines of flock(1), by comparing the two programs.
 
 use testkit::{program::Program, world::fresh};
 
 use crate::fixture::*;
 
-/// Runs each line with both programs, while another process holds the lock with the option `held`.
+/// Asserts that each line gives the same status and output with `flock` and with `named-lock run`. If `held` is `Some`,
+/// another process holds the lock meanwhile, and `held` contains that process's options.
 fn assert_same_as_flock(held: Option<&str>, lines: &[&str]) {
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     let start = |line: &str| Program::start(shell(line).env("LOCK", folder.path().join("lock")));

@@ -1,4 +1,4 @@
-//! `init`.
+//! Tests `named-lock init`, which prints or applies the SQL that creates and upgrades the crate's tables.
 
 use diesel::connection::SimpleConnection;
 use testkit::{database::database, formats::*, world::server};

@@ -1,4 +1,4 @@
-//! `list` and `holder`.
+//! Tests `named-lock list` and `named-lock holder`.
 
 use std::thread;
 
@@ -17,7 +17,7 @@ fn listed() -> String {
     list.stdout
 }
 
-/// The lock, and its place in the list.
+/// Runs `list --json`, and returns the index and the entry of the lock `name`.
 fn lock_json(name: &str) -> Option<(usize, Value)> {
     let list = finish(tool(&["list", "--json"]));
     assert_eq!((list.status, &*list.stderr), (0, ""));

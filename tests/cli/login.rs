@@ -1,4 +1,4 @@
-//! Passwords and encryption.
+//! Tests how `named-lock` logs in: passwords, TLS and the options in a URL.
 
 use std::{fs, net::TcpListener};
 
@@ -10,11 +10,12 @@ use testkit::{
 
 use crate::{fixture::*, terminal::Terminal};
 
-/// With characters that mean something in a URL.
+/// A password with characters that must be percent-encoded in a URL.
 pub const PASSWORD: &str = "p@ss/w:rd#%";
 pub const ENCODED_PASSWORD: &str = "p%40ss%2Fw%3Ard%23%25";
 
-/// A new account with that password, and what else it requires.
+/// Creates an account whose password is [`PASSWORD`], and returns its name. `requires` is a clause such as
+/// `REQUIRE SSL`, or empty.
 pub fn account(requires: &str) -> String {
     let name = fresh("u").replace('_', "");
     let name = &name[name.len() - 12..];
@@ -27,7 +28,7 @@ pub fn url_of(account: &str, server_url: &str) -> String {
     server_url.replacen("root@", &format!("{account}@"), 1)
 }
 
-/// The test server has no such address.
+/// The test server has no IPv6 address, so this test can only check the error message.
 #[test]
 fn an_ipv6_address_is_not_looked_up_as_a_host_name() {
     let refused = finish(tool_at("mysql://root@[::1]:1/test", &["holder", "x"]));
@@ -127,7 +128,7 @@ fn a_connection_is_never_less_secure_than_the_ssl_mode_of_the_url() {
     }
 }
 
-/// Returns the folder with MySQL's automatic certificates, which are for no name.
+/// Returns the folder with the certificates that MySQL generates automatically. They are not valid for any host name.
 fn certificate_folder() -> Option<String> {
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
     (is_mysql() && has_tls()).then(|| std::path::Path::new(socket).with_file_name("data").display().to_string())

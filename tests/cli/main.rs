@@ -1,7 +1,7 @@
-//! The program `named-lock`, as its users run it: in a terminal, in a script, and as cron would, without an
-//! environment.
+//! Tests the `named-lock` program in the ways that users run it: on a terminal, in a script, and without any
+//! environment, as under cron.
 //!
-//! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Select the server with `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod authentication;
 mod breaking;

@@ -1,4 +1,4 @@
-//! `man` and `completions`.
+//! Tests `named-lock man` and `named-lock completions`.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Option files mean what they mean to MariaDB's own programs.
+//! Tests that `named-lock` interprets option files in the same way as MariaDB's own programs.
 
 use std::fs;
 
@@ -10,7 +10,8 @@ use crate::{
     login::{PASSWORD, account},
 };
 
-/// Runs `line` with `$FILE` as the option for this file. The default socket is that of the test server.
+/// Runs the shell command `line`, in which `$FILE` expands to a `--defaults-file` option for a file with `content`. The
+/// default socket is set to that of the test server.
 fn with_file(line: &str, content: &str) -> Finished {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, format!("{content}\n")).unwrap();
@@ -44,7 +45,7 @@ fn an_option_file_selects_the_same_server_and_account_as_for_the_mariadb_client(
         format!("[client]\nsocket={}", socket(server())),
         format!("[client]\n{login}"),
         format!("[client-server]\nport={}\n[client]\nhost=127.0.0.1\n{login}", port(server())),
-        // Debian's debian.cnf.
+        // This case imitates Debian's `debian.cnf`.
         "[client]\nhost     = localhost\nuser     = root\n[mysql_upgrade]\nhost     = localhost\nuser     = root"
             .into(),
     ] {

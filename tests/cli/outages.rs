@@ -1,4 +1,4 @@
-//! `run` with a server that stalls, is read-only, or is being backed up.
+//! Tests `named-lock run` with a server that stalls, is read-only, or is being backed up.
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::leadership::LeaderElection;
@@ -13,7 +13,7 @@ use testkit::{
 
 use crate::{fixture::*, login::url_of, run_as_job::Job};
 
-/// The backup lasts as long as the connection.
+/// Simulates a backup by locking the crate's tables until the returned connection is dropped.
 fn start_backup(database: &Database, mode: &str) -> DbConnection {
     let mut conn = database.connect();
     conn.batch_execute(&format!("LOCK TABLES named_lock_ledger {mode}, named_lock_fences {mode}")).unwrap();
@@ -134,7 +134,7 @@ fn runs_and_leaders_work_on_a_server_without_innodb() {
     election.campaign(SOON).unwrap().resign().unwrap();
 }
 
-/// These tests sleep, because the length of a stall or a wait is their input.
+/// These tests sleep, because the behaviour under test depends on how long a stall or a wait lasts.
 mod slow {
     use std::{
         thread::sleep,
@@ -179,7 +179,8 @@ mod slow {
         assert!(start.elapsed() < Duration::from_secs(50), "{:?}", start.elapsed());
     }
 
-    /// After 100 seconds, pauses that doubled without a limit would put the next probe 80 seconds away.
+    /// A waiting run periodically probes the server on a new connection. If the pause between probes doubled without a
+    /// limit, an outage of 100 seconds would put the next probe 80 seconds away.
     #[test]
     fn a_wait_moves_to_a_new_server_within_a_minute_even_after_a_long_outage() {
         let (old, new, name) = (private_server(), server(), fresh("vanished"));
@@ -193,7 +194,8 @@ mod slow {
         assert_eq!(run.status_within(Duration::from_secs(60)), 0, "{}", run.stderr);
     }
 
-    /// MariaDB logs each query of `information_schema` as one that uses no index.
+    /// With `log_queries_not_using_indexes`, MariaDB writes every query of `information_schema` to the slow log. A
+    /// periodic query of that schema would therefore fill the log.
     #[test]
     fn pings_and_renewed_campaigns_write_nothing_to_the_slow_log() {
         let log = tempfile::NamedTempFile::new().unwrap();
@@ -208,14 +210,15 @@ mod slow {
         let entries =
             || std::fs::read_to_string(log.path()).unwrap().to_lowercase().matches("@@global.read_only").count();
         let before = entries();
-        // This outlasts the default idle limit, in which the leader pings three times and the candidate renews its
-        // wait.
+        // 17 seconds is longer than the default idle limit. In that time, the leader pings three times and the
+        // candidate renews its wait.
         assert!(election.campaign(Duration::from_secs(17)).unwrap_err().is_timeout());
         assert!(leader.is_leader());
         assert_eq!(entries() - before, usize::from(!is_mysql()), "only the candidate's first check is logged");
     }
 
-    /// A frozen server greets no new connection, like a proxy at its `maxconn`.
+    /// A proxy that has reached its `maxconn` never responds to new connections. This test simulates that by sending
+    /// new connections to a stopped server.
     #[test]
     fn a_wait_continues_if_its_probes_hang_while_connecting() {
         let (healthy, frozen) = (private_server(), private_server());
@@ -250,7 +253,8 @@ mod slow {
         cutting.close();
         drop(vanishing);
         assert_eq!(without_server.status(), 69);
-        // The new waits are renewed before a proxy would cut them again.
+        // The two remaining runs have reconnected. Check that they restart their waits after at most 20 seconds, before
+        // a proxy would cut them again.
         wait_for(2, "TIME BETWEEN 10 AND 20");
         wait_for(2, "TIME < 10");
         drop(elsewhere);
@@ -264,7 +268,7 @@ mod slow {
         let mut holder = connect_to(&server);
         assert_eq!(get_lock(&mut holder, "x", 0), Some(1));
         let run = Program::start(&mut tool_at(server.url(), &["run", "--verbose", "x", "true"]));
-        // The fifth report comes after the first probe.
+        // Wait for five progress messages, because by then the run has probed the server on a second connection.
         wait_until("five reports", || run.stderr.to_string().lines().count() >= 5);
         let logged = std::fs::read_to_string(log).unwrap();
         assert!(logged.contains("ready for connections") && !logged.contains("Aborted"), "{logged}");

@@ -1,4 +1,4 @@
-//! What is written where.
+//! Tests that `named-lock` handles failed writes to its standard output, and never prints a password.
 
 use std::{
     os::{fd::OwnedFd, unix::net::UnixStream},
@@ -62,7 +62,7 @@ fn error_messages_and_help_never_show_the_password() {
         "mysql://nobody:topsecret@127.0.0.1/test?ssl_ca=/no/such/file",
         "postgres://nobody:topsecret@127.0.0.1/test",
         "nobody:topsecret",
-        // Not escaped.
+        // These passwords contain a special character that is not percent-encoded.
         "mysql://nobody:2024?topsecret@127.0.0.1/test",
         "mysql://nobody:2024#topsecret@127.0.0.1/test",
         "mysql://nobody:2024/topsecret@127.0.0.1/test",

@@ -1,4 +1,4 @@
-//! `quorum`.
+//! Tests `named-lock quorum`, which shows the state of a lock on several servers.
 
 use std::process::Command;
 
@@ -7,7 +7,6 @@ use testkit::world::{fresh, get_lock, hold_elsewhere, id};
 
 use crate::fixture::*;
 
-/// Nothing listens there.
 const UNREACHABLE_URL: &str = "mysql://root@127.0.0.1:1/test";
 
 fn quorum<const N: usize>(name: &str, urls: [&str; N]) -> Command {
@@ -62,7 +61,7 @@ fn the_nodes_in_the_environment_may_be_separated_by_several_spaces() {
     assert_eq!((free.status, &*free.stderr), (1, ""), "{}", free.stdout);
 }
 
-/// As by a section that is about to begin or to end, or by another program.
+/// A minority can be held by a section that is just acquiring or releasing the lock, or by another program.
 #[test]
 fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
     let (name, here, third) = (fresh("quorum_partly"), testkit::world::server().url(), private_server());
@@ -72,7 +71,6 @@ fn a_lock_that_is_held_on_a_minority_is_not_reported_as_free() {
     assert!(partly.stdout.contains(&format!("`{name}` is held on 1 of 3 nodes, no majority;")), "{}", partly.stdout);
 }
 
-/// A majority of four is three.
 #[test]
 fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() {
     let (name, here, third) = (fresh("quorum_half"), testkit::world::server().url(), private_server());
@@ -89,7 +87,7 @@ fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() 
     assert!(half.stdout.contains(&format!("`{name}` is held on 2 of 4 nodes, no majority;")), "{}", half.stdout);
 }
 
-/// It would count twice.
+/// The server would otherwise count twice towards the majority.
 #[test]
 fn two_nodes_that_point_to_the_same_server_are_refused() {
     let (name, here) = (fresh("quorum_same"), testkit::world::server());

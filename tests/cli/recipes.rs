@@ -1,4 +1,4 @@
-//! The command lines with which docs/cli.md opens, and those of docs/jobs.md.
+//! Runs the command lines from the beginning of docs/cli.md, and those from docs/jobs.md.
 
 use std::{fs, os::unix::fs::symlink};
 
@@ -8,8 +8,8 @@ use testkit::{database::database, program::Program, world::*};
 
 use crate::fixture::*;
 
-/// Returns the rest of the line that begins with `prefix`, and the folder that replaces `/srv/shop`, with `program` in
-/// it.
+/// Finds the line of docs/cli.md that begins with `prefix`, and returns the rest of it. The path `/srv/shop` is
+/// replaced by the returned temporary folder, in which `program` is a link to the test script `script`.
 fn recipe(prefix: &str, program: &str, script: &str) -> (String, TempDir) {
     let line = include_str!("../../docs/cli.md").lines().find_map(|line| line.strip_prefix(prefix)).expect(prefix);
     let folder = tempfile::tempdir().unwrap();
@@ -23,7 +23,8 @@ fn backup_line(program: &str) -> &'static str {
     include_str!("../../docs/jobs.md").lines().find_map(|line| line.strip_suffix(program)).expect(program)
 }
 
-/// Starts a line as cron and systemd do: in a session of its own, without input, and with only these variables.
+/// Starts a command line as cron and systemd do: in its own session, without input, and with only the variables in
+/// `environment`.
 fn start_as_service(environment: &str, line: &str) -> Program {
     let start = format!("exec setsid env -i {environment} /bin/sh -c \"exec $0\" </dev/null");
     Program::start(shell(&start).arg(line))
@@ -38,7 +39,8 @@ fn the_crontab_line_runs_on_one_of_three_hosts_and_the_others_are_silent() {
     let hosts = [(); 3].map(|()| start_as_service("PATH=/usr/bin:/bin SHELL=/bin/sh", &line).finish());
     assert!(hosts.iter().all(|host| host.status == 0 && host.stderr.is_empty()), "{hosts:?}");
     assert!(hosts[0].stdout.ends_with("T02:00:00Z\n"), "{hosts:?}");
-    // The next period may begin during the test.
+    // A new period may begin during the test, so another host may run too. But it must not repeat the first host's
+    // period.
     assert!(hosts[1..].iter().all(|host| host.stdout != hosts[0].stdout), "{hosts:?}");
 }
 
@@ -109,10 +111,10 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs_with_the_variable
 mod slow {
     use super::*;
 
-    /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
+    /// If each call waited until the backup ended, the waiting calls would use up the server's connections.
     #[test]
     fn a_call_during_a_long_backup_stops_waiting_and_exits_silently() {
-        // The recipe's lock has a fixed name, which another test also uses on the shared server.
+        // Use a private server, because the recipe's lock has a fixed name that another test uses on the shared server.
         let server = private_server();
         let mut long_backup = connect_to(&server);
         assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
@@ -127,7 +129,8 @@ mod slow {
     fn after_losing_the_locks_a_nested_command_gets_a_long_grace_period_only_if_both_runs_allow_it() {
         let lose_both_locks = |outer_grace: &str| {
             let [outer, inner] = ["outer", "inner"].map(fresh);
-            // The command survives TERM, and ends when its input is closed. A shorter idle limit would cap `--grace`.
+            // The command survives SIGTERM, and exits when its input is closed. The idle limit is long because a
+            // shorter one would cap `--grace`.
             let script =
                 "trap 'echo terminated' TERM; echo started; until read line; [ $? -le 128 ]; do :; done; echo finished";
             let run = "named-lock run --idle-limit 1h";

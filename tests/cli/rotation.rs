@@ -1,4 +1,5 @@
-//! A password that changes while a run waits. These tests take as long as several probes.
+//! Tests what happens when the password changes while `named-lock run` waits for a lock. A waiting run periodically
+//! probes the server on a new connection, and these tests are slow because they wait for several probes.
 
 mod slow {
     use std::{fs, thread::sleep, time::Duration};
@@ -16,7 +17,8 @@ mod slow {
 
     use crate::{fixture::*, login::url_of};
 
-    /// Returns a server on which two failed logins in a row block the account `standby`, and a session of root.
+    /// Starts a server that blocks the account `standby` after two consecutive failed logins. Also returns a root
+    /// connection.
     fn strict_server(password: &str) -> (Server, MysqlConnection) {
         server_that_blocks_after(2, password)
     }
@@ -42,7 +44,7 @@ mod slow {
     fn a_refused_password_is_not_sent_again_and_the_run_still_acquires_the_lock() {
         let (server, mut root) = strict_server("old");
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
-        // The reports of `--verbose` open connections, too.
+        // With `--verbose`, the run also logs in for its progress messages.
         let url = url_of("standby:old", server.tcp_url());
         let mut run = Program::start(&mut tool_at(&url, &["run", "--verbose", "x", "true"]));
         wait_until_waiting_on(&server);
@@ -85,7 +87,7 @@ mod slow {
         fs::write(&file, "new\n").unwrap();
         proxy.close();
         run.stderr.wait_for("retrying");
-        // A report needs a connection of its own, like a probe.
+        // Each "held for" message needs a new connection, as a probe does, so it shows that the run can still log in.
         let reports = || run.stderr.to_string().matches("held for").count();
         let before = reports();
         wait_until("a report with the old password", || reports() > before);
@@ -101,7 +103,8 @@ mod slow {
         const RUNS: usize = 8;
         let (server, mut root) = server_that_blocks_after(RUNS, "old");
         assert_eq!(get_lock(&mut root, "x", 0), Some(1));
-        // Without latency, one run would often have logged in before the last one has tried.
+        // The latency makes the logins overlap. Without it, one run would often log in successfully before the last run
+        // has made its attempt.
         let (proxy, file) = (Proxy::with_latency(&server, Duration::from_millis(20)), NamedTempFile::new().unwrap());
         fs::write(&file, "old\n").unwrap();
         let arguments = ["run", "-w", "1h", "--password-file", file.path().to_str().unwrap(), "x", "true"];

@@ -1,4 +1,4 @@
-//! `run`: what it promises to its user.
+//! Tests the basic behaviour of `named-lock run`: exit statuses, waiting, signals and lost locks.
 
 use std::{path::Path, process::Command};
 
@@ -21,7 +21,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// Says "ready", then sleeps until a signal; says which one.
+/// A script that prints "ready" and sleeps. When a signal arrives, it prints the signal's name and exits with 7.
 const REPORT_SIGNAL: &str = "
     for signal in INT TERM HUP QUIT; do trap \"kill \\$!; echo got $signal; exit 7\" $signal; done
     sleep 20 & echo ready; wait";
@@ -34,13 +34,12 @@ fn start(name: &str, arguments: &[&str]) -> Program {
     Program::start(&mut run(name, arguments))
 }
 
-/// Runs it to its end.
 #[track_caller]
 fn status(name: &str, arguments: &[&str]) -> i32 {
     start(name, arguments).status()
 }
 
-/// Starts a shell under the lock, and waits until it says that it is ready.
+/// Runs `script` under the lock, and waits until the script prints "ready".
 #[track_caller]
 fn start_shell(name: &str, script: &str) -> Program {
     let program = start(name, &["--", "sh", "-c", script]);
@@ -87,7 +86,7 @@ fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
     for wrong in ["", "ten", "-1", "5 parsecs", "inf", "NaN"] {
         assert_eq!(refused("n", &[&format!("-w{wrong}"), "true"]), 64, "{wrong:?}");
     }
-    // As for `GET_LOCK`, and with an advice for a shell.
+    // Users of `GET_LOCK` may pass -1 to wait forever, so the error tells them what to do instead.
     let negative = finish(tool(&["run", "--name", "n", "-w", "-1", "true"]));
     assert!(negative.stderr.contains("to wait for ever, leave it out"), "{}", negative.stderr);
     let long = finish(tool(&["run", "--name", &"x".repeat(65), "true"]));
@@ -104,7 +103,7 @@ fn a_wrong_command_line_is_refused_before_the_server_is_queried() {
 #[test]
 fn commands_with_the_same_lock_name_run_one_at_a_time() {
     let name = fresh("turns");
-    // Only one at a time can make it.
+    // `mkdir` fails if the folder exists, so a command fails if it overlaps with another one.
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(fresh("turns"));
     let folder = folder.to_str().expect("a plain path");
     let arguments = ["--timeout", "2m", "--", "sh", "-c", "mkdir $0 && sleep 0.1 && rmdir $0", folder];
@@ -168,7 +167,7 @@ fn a_signal_ends_the_wait() {
     assert_eq!(holder(&name), Some(elsewhere.id));
 }
 
-/// There, a process gets only the signals that it handles.
+/// The first process of a container receives only the signals for which it has installed a handler.
 #[test]
 fn a_signal_ends_the_wait_of_the_first_process_of_a_container() {
     let Some(mut container) = container() else { return skip("user namespaces") };
@@ -211,15 +210,15 @@ fn a_waiting_run_shows_the_holder_on_a_terminal() {
     program.stdout.wait_for("my turn");
 }
 
-/// The terminal sends it to the command itself. Here the command has left the terminal, so one that comes would be
-/// ours.
+/// The terminal delivers Ctrl-C directly to the command, so `named-lock` must not forward it. Here `setsid` detaches
+/// the command from the terminal, so any SIGINT that the command gets was forwarded.
 #[test]
 fn a_signal_typed_at_the_terminal_is_not_sent_to_the_command_twice() {
     let name = fresh("typed");
     let (mut terminal, mut program) = Terminal::start(&run(&name, &["setsid", "sh", "-c", REPORT_SIGNAL]));
     program.stdout.wait_for("ready");
     terminal.type_in("\u{3}");
-    // The terminal sends the signal, then shows the key.
+    // The terminal echoes `^C` only after it has sent the signal.
     program.stdout.wait_for("^C");
     program.signal(Signal::TERM);
     program.stdout.wait_for("got ");
@@ -237,12 +236,13 @@ fn a_lost_lock_terminates_the_command_and_exits_with_76() {
     program.stderr.wait_for("was lost");
 }
 
-/// By Ctrl-S, which stops whoever writes to it.
+/// Ctrl-S pauses the terminal's output, which blocks any process that writes to the terminal.
 #[test]
 fn a_lost_lock_terminates_the_command_even_if_terminal_output_is_paused() {
     let (name, folder) = (fresh("lost_on_stopped"), tempfile::tempdir().expect("a folder"));
     let ended = folder.path().join("ended");
-    // The shell would report the end of `sleep` on that terminal.
+    // Discard the shell's stderr. Otherwise the shell would block while it reports the end of `sleep` on the paused
+    // terminal.
     let script = "exec 2>/dev/null; trap 'touch \"$0\"; exit 0' TERM; echo ready; while :; do sleep 0.1; done";
     let command = run(&name, &["--", "sh", "-c", script, ended.to_str().expect("a plain path")]);
     let (mut terminal, mut program) = Terminal::start(&command);
@@ -300,13 +300,13 @@ fn the_session_outlives_the_server_s_idle_timeout() {
     let server = Server::start(server().product()).expect("a server of its own");
     let mut command = run("long", &["--url", server.url(), "sleep", "11"]);
     let mut conn = MysqlConnection::establish(server.url()).expect("a connection");
-    // Enough for a ping that is late on a busy machine.
+    // Ten seconds leave enough room for a ping that is late on a busy machine.
     conn.batch_execute("SET GLOBAL wait_timeout = 10").expect("an account of its own");
     let mut program = Program::start(&mut command);
     assert_eq!(program.status(), 0, "{}", program.stderr);
 
-    // As short as the usual time between two queries. On a busy machine, the session may be idle for that long before
-    // the first.
+    // A `wait_timeout` of one second equals the usual interval between pings. On a busy machine, the session may time
+    // out before its first ping, so retry until a run succeeds.
     conn.batch_execute("SET GLOBAL wait_timeout = 1").expect("an account of its own");
     wait_until("a session that lives", || status("short", &["--url", server.url(), "true"]) == 0);
 }

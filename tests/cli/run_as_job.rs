@@ -1,4 +1,4 @@
-//! `run --once-per` and `--once-for`, and what `jobs` shows of them.
+//! Tests `run --once-per` and `run --once-for`, and how `named-lock jobs` shows their runs.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +12,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// A job with the name of its database.
+/// A job that has its own database, and is named after that database.
 pub struct Job(pub Database);
 
 impl Job {
@@ -33,7 +33,8 @@ impl Job {
         program
     }
 
-    /// Returns the standard error.
+    /// Calls `named-lock run` for this job, asserts its exit status and standard output, and returns its standard
+    /// error.
     #[track_caller]
     pub fn assert_run(&self, arguments: &str, status: i32, stdout: &str) -> String {
         let ran = self.start("run", arguments).finish();

@@ -1,4 +1,4 @@
-//! `run --permits`, `--shared` and `--exclusive`.
+//! Tests the options `--permits`, `--shared` and `--exclusive` of `named-lock run`.
 
 use testkit::{
     database::database,
@@ -14,7 +14,7 @@ fn start(name: &str, arguments: &[&str]) -> Program {
     Program::start(&mut tool(&[&["run", "--name", name], arguments].concat()))
 }
 
-/// Starts a command that runs until its input is closed, and returns when it runs.
+/// Starts a command that runs until its input is closed, and waits until that command has begun.
 #[track_caller]
 fn start_running(name: &str, options: &[&str]) -> Program {
     let program = start(name, &[options, &WAIT_FOR_INPUT].concat());
@@ -22,7 +22,7 @@ fn start_running(name: &str, options: &[&str]) -> Program {
     program
 }
 
-/// Whether a command would run now.
+/// Tries to run a command without waiting for the lock, and returns whether the command ran.
 #[track_caller]
 fn may_run(name: &str, options: &[&str]) -> bool {
     let ran = start(name, &[options, &["-n", "echo", "ran"]].concat()).finish();

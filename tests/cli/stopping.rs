@@ -1,4 +1,5 @@
-//! `run`: while the lock is held, the command behaves as it would without the wrapper.
+//! Tests that a command under `named-lock run` reacts to signals as it would without the wrapper, and what happens to
+//! the processes that it leaves behind.
 
 use rustix::process::{Signal, kill_process};
 use testkit::{database::database, program::Program, world::*};
@@ -8,7 +9,8 @@ use crate::{
     fixture::*,
 };
 
-/// Runs `line` with nothing for `$LOCK`, and with `named-lock run`. Once it is ready, `stop` gets it.
+/// Runs `line` twice: once with an empty `$LOCK`, and once with `named-lock run` in `$LOCK`. Calls `stop` on each
+/// process once it has printed "ready", and asserts that both end with `status` and `stdout`.
 #[track_caller]
 fn assert_bare_and_wrapped(line: &str, stop: impl Fn(&Program), status: i32, stdout: &str) {
     let name = fresh("same");
@@ -41,7 +43,8 @@ fn a_signal_reaches_only_the_worker_so_its_child_finishes_the_task() {
 #[test]
 fn a_cleanup_trap_runs_to_completion_after_sigterm() {
     for line in [
-        // timeout(1) signals its child and then its group. The step awaits that, or it would hit the cleanup.
+        // timeout(1) signals its child first, and then its process group. With the argument 240, the script sleeps
+        // until that second signal, which would otherwise kill the cleanup.
         "exec timeout 1h $LOCK ./cleanup 240",
         "exec $LOCK timeout 1h ./cleanup 240",
         "exec $LOCK ${LOCK:+$LOCK.inner} ./cleanup",
@@ -54,7 +57,7 @@ fn a_cleanup_trap_runs_to_completion_after_sigterm() {
 #[test]
 fn a_trap_waits_for_a_foreground_step_but_can_stop_a_background_one() {
     for (script, stdout) in [
-        // The loop keeps the shell alive for a signal that is late.
+        // The loop keeps the shell alive in case the signal arrives late.
         (
             r#"trap "exit 3" TERM; (echo ready; sleep 2; echo step); for _ in $(seq 240); do sleep 1; done"#,
             "ready\nstep\n",
@@ -108,7 +111,8 @@ fn a_stopped_job_is_a_success_only_if_its_work_has_finished() {
 
 #[test]
 fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
-    // The trap awaits the new session, because an orphan has only half a second to become a daemon.
+    // The trap waits until the service has its own session, because `named-lock` gives an orphan only half a second to
+    // become a daemon.
     let script = r#"trap 'setsid sleep 60 >&- 2>&- & echo "service=$!;"
                           while [ $(cut -d" " -f6 /proc/$!/stat) != $! ]; do sleep 0.01; done; exit 0' TERM
                     echo ready; for _ in $(seq 2400); do sleep 0.1; done"#;
@@ -125,7 +129,7 @@ fn a_service_that_a_trap_starts_stays_alive_without_the_lock() {
 
 #[test]
 fn the_command_inherits_no_connection() {
-    // One shell starts both, because it has itself inherited the connections of other tests.
+    // Start both commands from the same shell, so that both inherit the same connections from other tests.
     let listed = finish(shell(&format!("ls /dev/fd; named-lock run {} ls /dev/fd >&2", fresh("fd"))));
     assert_eq!(listed.stderr, listed.stdout);
 }
@@ -137,11 +141,11 @@ fn sighup_used_for_a_reload_does_not_stop_background_processes_at_a_later_exit()
     assert_bare_and_wrapped(&line, |program| program.signal(Signal::HUP), 0, "ready\nservice\n");
 }
 
-/// A shell runs its trap only after its foreground step has ended.
+/// A shell runs its trap only after its foreground child has exited, so that child needs SIGTERM too.
 #[test]
 fn the_child_of_a_leftover_script_gets_sigterm_in_time_for_the_script_to_clean_up() {
     let script = r#"bash -c 'trap "echo cleaned up" TERM; (echo ready; exec sleep 240)'; :"#;
-    // The cleanup has half of the grace, which must be enough on a busy machine.
+    // The cleanup gets half of the grace period. 30 seconds make that long enough on a busy machine.
     let mut program = Program::start(&mut tool(&["run", &fresh("nested"), "--grace", "30", "-c", script]));
     program.stdout.wait_for("ready");
     terminate(&program);

@@ -1,4 +1,4 @@
-//! A terminal, with a program on it.
+//! Runs a program on a pseudo-terminal.
 
 use std::{
     fs::File,
@@ -16,7 +16,8 @@ use testkit::program::Program;
 pub struct Terminal(File);
 
 impl Terminal {
-    /// Starts a program whose terminal it is. Whatever the program writes is its standard output here.
+    /// Starts `command` with a new controlling terminal. Both its standard output and its standard error appear in the
+    /// `stdout` of the returned `Program`.
     pub fn start(command: &Command) -> (Self, Program) {
         Self::start_sized(command, 24, 80)
     }
@@ -36,13 +37,13 @@ impl Terminal {
         (terminal, Program::new(process, screen, io::empty()))
     }
 
-    /// The program on it is told, too.
+    /// Changes the size of the terminal, which also notifies the program that runs on it.
     pub fn resize(&self, lines: u16, columns: u16) {
         let size = Winsize { ws_row: lines, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         tcsetwinsize(&self.0, size).expect("a terminal");
     }
 
-    /// Whether it shows what is typed in.
+    /// Returns whether the terminal displays the keys that are typed.
     pub fn echoes(&self) -> bool {
         tcgetattr(&self.0).expect("a terminal").local_modes.contains(LocalModes::ECHO)
     }

@@ -1,4 +1,4 @@
-//! `top`, on a terminal.
+//! Tests `named-lock top` on a pseudo-terminal.
 
 use std::{num::NonZeroU16, process::Command, thread};
 
@@ -22,7 +22,7 @@ use crate::{fixture::*, login::url_of, terminal::Terminal};
 const COLUMNS: u16 = 100;
 const OVERDUE: &str = "NOT UP TO DATE: no refresh";
 
-/// The program on a terminal of so many lines.
+/// A running `named-lock top`, together with its terminal.
 pub struct Top {
     terminal: Terminal,
     program: Program,
@@ -56,7 +56,7 @@ impl Top {
         self.screen().screen().rows(0, self.columns).collect()
     }
 
-    /// The line in which all these words are.
+    /// Returns whether some line of the screen contains all of `words`.
     fn shows(&self, words: &[&str]) -> bool {
         self.rows().iter().any(|line| words.iter().all(|word| line.contains(word)))
     }
@@ -66,7 +66,7 @@ impl Top {
         wait_until(&format!("{words:?} on the screen"), || self.shows(words));
     }
 
-    /// Twice, of which one is a refresh.
+    /// Waits until the row of `lock 02` has been drawn two more times, so that one of those times is a refresh.
     #[track_caller]
     fn wait_until_drawn_again(&self) {
         let drawn = || self.program.stdout.to_string().matches("lock 02").count();
@@ -92,7 +92,7 @@ impl Drop for Top {
     }
 }
 
-/// A server with that many locks, which this holds.
+/// Starts a server on which `count` locks are held, and returns it with the connections that hold them.
 fn server_with_locks(count: usize) -> (Server, Vec<diesel::MysqlConnection>) {
     let server = private_server();
     enable_lock_listing(&mut connect_to(&server));
@@ -162,7 +162,7 @@ fn permits_and_shared_locks_count_as_one_lock_each() {
     top.assert_exits_and_restores_terminal();
 }
 
-/// `break` needs it.
+/// An operator needs the full name to pass it to `named-lock break`.
 #[test]
 fn a_long_lock_name_is_not_truncated_if_there_is_room() {
     let (server, name) = (private_server(), "shop:import-of-the-whole-catalogue-by-ftp");
@@ -220,7 +220,7 @@ fn a_tiny_terminal_causes_no_panic() {
         (top.lines, top.columns) = (lines, columns);
         top.terminal.resize(lines, columns);
     }
-    // A key that comes together with a new size may be read with the next key only.
+    // If a key arrives together with a resize, `top` may not read it until the next key. So wait before typing.
     top.wait_until_drawn_again();
     top.terminal.type_in("q");
     top.assert_exits_and_restores_terminal();
@@ -242,7 +242,7 @@ fn top_keeps_running_and_reconnects_when_the_server_restarts() {
     top.wait_for(&["lock 00"]);
     let pid = rustix::process::Pid::from_raw(server.pid().expect("a private server") as i32).expect("a process");
     rustix::process::kill_process(pid, Signal::KILL).expect("a process");
-    // Not before, or the program may see that it is free.
+    // Close the holder only after the server is dead. Otherwise `top` might see the lock as free.
     drop(held);
     top.wait_for(&["NOT UP TO DATE: "]);
     top.wait_for(&["lock 00"]);
@@ -259,7 +259,8 @@ fn top_behind_a_proxy(server: &Server) -> (Top, InterruptingProxy) {
     (top, proxy)
 }
 
-/// Returns a part of the query that lists the locks, which has no time limit.
+/// Returns a substring by which the proxy recognizes the query that lists the locks. `top` has no timeout for that
+/// query.
 fn listing_query() -> &'static str {
     if is_mysql() { "metadata_locks" } else { "METADATA_LOCK_INFO" }
 }
@@ -290,14 +291,15 @@ fn the_overdue_warning_does_not_replace_an_error_message() {
     proxy.interrupt(u32::MAX, listing_query());
     top.wait_for(&["NOT UP TO DATE: ", "interrupted"]);
     proxy.withhold(listing_query());
-    // Once the newer rows of a second program are marked, the first one's are old enough too.
+    // Use a second `top` as a clock. Its rows are newer, so once they are overdue, the rows of the first `top` are
+    // overdue too.
     let (second, second_proxy) = top_behind_a_proxy(&server);
     second_proxy.withhold(listing_query());
     second.wait_for(&[OVERDUE]);
     assert!(top.shows(&["NOT UP TO DATE: ", "interrupted"]));
 }
 
-/// A few refusals in a row may block the account.
+/// Repeating the password would be harmful, because the server may block the account after a few failed logins.
 #[test]
 fn top_does_not_send_a_refused_password_again() {
     let (server, _held) = server_with_locks(1);
@@ -305,7 +307,7 @@ fn top_does_not_send_a_refused_password_again() {
     root.batch_execute("CREATE USER viewer IDENTIFIED BY 'old'; GRANT SELECT, PROCESS ON *.* TO viewer").unwrap();
     let proxy = Proxy::to(&server);
     let top = Top::start_with(tool_at(&url_of("viewer:old", proxy.url()), &["top"]), 24);
-    // The first screen comes from another connection than the refreshes.
+    // `top` uses one connection for its first screen and another for the refreshes, so wait for a refresh.
     wait_until("a refresh", || top.times_drawn("lock 00") > 1);
     root.batch_execute("ALTER USER viewer IDENTIFIED BY 'new'").unwrap();
     let before = session_status(root, "Aborted_connects");

@@ -1,4 +1,4 @@
-//! The examples that show something and say whether it was so.
+//! Runs the examples that check their own result, and asserts that each one reports success.
 
 use testkit::world::{LONG_PATIENCE, server};
 
@@ -28,7 +28,8 @@ fn singleton_job_shows_one_report_a_day_despite_failures() {
 
 #[test]
 fn leader_shows_that_the_writes_of_two_leaders_never_interleave() {
-    // A leader steps down after a stall of two thirds of its idle limit, which would shift the terms expected below.
+    // A leader steps down if it stalls for two thirds of its idle limit, which would change the term numbers expected
+    // below. A long limit avoids that.
     let mut program = Program::start(example("leader").env("IDLE_LIMIT", "30"));
     assert_eq!(program.status_within(LONG_PATIENCE), 0, "{}", program.stderr);
     for event in ["killed (kill -9)", "stopped (SIGSTOP)", "told to resign"] {
@@ -55,7 +56,7 @@ fn quorum_shows_that_two_sections_do_not_overlap_although_a_server_dies() {
 
 #[test]
 fn web_shows_that_stock_sales_and_locks_agree_although_clients_hang_up() {
-    // `diesel-async` calls the parameter for a Unix socket by another name.
+    // Connect over TCP, because `diesel-async` uses a different URL parameter for a Unix socket.
     let mut program = Program::start(example("web").env("DATABASE_URL", server().tcp_url()));
     assert_eq!(program.status_within(LONG_PATIENCE), 0, "{}{}", program.stdout, program.stderr);
     program.stdout.wait_for("yes: every sale took one from the stock\n");

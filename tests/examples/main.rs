@@ -1,5 +1,6 @@
-//! The examples, as a user runs them: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of
-//! `DATABASE_URL`.
+//! Runs the examples as a user would.
+//!
+//! Select the server with `TEST_SERVER=mariadb` (the default), `TEST_SERVER=mysql` or `DATABASE_URL`.
 
 mod demonstrations;
 mod program;

@@ -1,4 +1,4 @@
-//! An example as a program.
+//! Builds the examples and starts them as processes.
 
 use std::{env, path::PathBuf, process::Command, sync::LazyLock};
 
@@ -6,21 +6,23 @@ use testkit::world::server;
 
 pub use testkit::program::Program;
 
-/// The example of this name, to be run on the test server.
+/// Returns a command that runs the example `name` against the test server.
 pub fn example(name: &str) -> Command {
-    // Tests that run in the background, or under nohup, ignore signals, and what they start would, too.
+    // A test run in the background or under nohup ignores some signals, and child processes would inherit that.
+    // `--default-signal` restores the default handling.
     let mut command = Command::new("env");
     command.arg("--default-signal").arg(folder().join(name)).env("DATABASE_URL", server().url());
     command
 }
 
-/// Where the examples are: built first, since `cargo test --test examples` alone doesn't.
+/// Returns the folder with the compiled examples. The first call builds them, because `cargo test --test examples` does
+/// not.
 fn folder() -> &'static PathBuf {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
         let release = if cfg!(debug_assertions) { None } else { Some("--release") };
         let mut build = Command::new(env!("CARGO"));
-        // What cargo tells a test. Build scripts that read it (that of `ring`) would run again, and much would be built
-        // again, here and then once more for whoever builds without it.
+        // Remove the variables that Cargo sets for a test. Build scripts that read them, such as that of `ring`, would
+        // run again. Many crates would then be rebuilt, both now and in the next build without these variables.
         for (variable, _) in env::vars_os() {
             let is_of = |prefix| variable.to_str().is_some_and(|name| name.starts_with(prefix));
             if is_of("CARGO_PKG_") || is_of("CARGO_MANIFEST_") || is_of("CARGO_CFG_") {

@@ -1,4 +1,4 @@
-//! The two programs that stand beside each other in docs/comparison.md, on one lock.
+//! Runs the Python and Rust programs from docs/comparison.md against the same lock.
 
 use std::{
     fs::{self, File},
@@ -16,10 +16,9 @@ use crate::program::{Program, example};
 
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/from_pymysqllock.py");
 
-/// Three of each.
 const LANGUAGES: [&str; 6] = ["Python", "Rust", "Python", "Rust", "Python", "Rust"];
 
-/// They write to one file, which shows who was inside when.
+/// All programs write to the same file, so its lines show the order in which they held the lock.
 #[test]
 fn pymysqllock_and_this_crate_wait_for_each_other_and_never_overlap() {
     let Some(python) = python() else { return skip_without("Python with the lock libraries") };
@@ -63,7 +62,7 @@ fn start(command: &mut Command, output: &File) -> Program {
     Program::new(process, io::empty(), stderr)
 }
 
-/// How many sessions of this database wait for a named lock.
+/// Returns how many sessions of this database are waiting for a named lock.
 fn waiter_count(database: &Database) -> usize {
     let query = format!(
         "SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND STATE = 'User lock'",

@@ -1,4 +1,4 @@
-//! The recipes of docs/jobs.md and of the front page do what they say.
+//! Tests the job recipes from docs/jobs.md and from the crate's front page.
 
 use std::{
     sync::mpsc::{self, TryRecvError},
@@ -67,10 +67,10 @@ fn the_full_backup_waits_for_the_incremental_one_and_then_runs() {
 mod slow {
     use super::*;
 
-    /// A call that waited for the whole backup would keep its connection, and such calls would fill the server.
+    /// If each call waited until the backup ended, the waiting calls would use up the server's connections.
     #[test]
     fn a_call_during_a_long_backup_stops_waiting_and_returns_busy() {
-        // The recipe's lock has a fixed name, which another test also uses on the shared server.
+        // Use a private server, because the recipe's lock has a fixed name that another test uses on the shared server.
         let server = start(&[]);
         let mut long_backup = connect_to(&server);
         assert_eq!(get_lock(&mut long_backup, "backup", 0), Some(1));
@@ -172,7 +172,7 @@ fn the_service_does_not_copy_rows_twice_if_the_server_finishes_the_statement_of_
 
     let proxy = Proxy::to(server());
     let (killed, killed_session) = start_tick(proxy.url().replace("/test", &format!("/{}", database.name)));
-    // The server sees the same as after `kill -9`: all connections of the process close.
+    // Simulate `kill -9` of the process by closing all of its connections, which looks the same to the server.
     proxy.close();
     killed.join().unwrap().unwrap_err();
     assert_free_soon(

@@ -1,4 +1,4 @@
-//! The recipes, the SQL and the grants that the guides show, on a real server.
+//! Tests the code examples, SQL statements and grants from the guides against a real server.
 #![cfg(all(feature = "bb8", feature = "migrations"))]
 
 mod copied;

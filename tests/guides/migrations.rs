@@ -1,4 +1,4 @@
-//! A migration in Rust that leaves its connection idle for longer than the idle limit.
+//! Tests the documented advice for migrations that leave their connection idle for longer than the idle limit.
 
 use std::{thread, time::Duration};
 

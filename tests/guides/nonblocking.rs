@@ -1,4 +1,4 @@
-//! The async recipes of the guides do what they say.
+//! Tests the async recipes from the guides.
 
 use std::{
     future::pending,
@@ -32,7 +32,7 @@ async fn locks(database: &Database) -> NamedLockPool<Pool<AsyncDbConnection>> {
     NamedLockPool::new(Pool::builder().build(Manager::new(database.tcp_url())).await.unwrap())
 }
 
-/// Both recipes use the name `shop:stock`, so they can't be tested in parallel.
+/// This test covers two recipes, because both use the lock `shop:stock` and so can't be tested in parallel.
 #[test]
 fn the_async_helper_can_be_spawned_and_the_handler_logs_the_holder_of_a_busy_lock() {
     let (database, runtime) = (database(), Runtime::new().unwrap());

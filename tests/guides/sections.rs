@@ -1,4 +1,4 @@
-//! The recipes for blocking sections do what their guides say.
+//! Tests the guides' recipes for blocking sections.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -131,7 +131,8 @@ fn without_checkout_tests_a_lock_pool_replaces_closed_connections_and_a_plain_se
     NamedLockPool::new(pool).run(&lock, |_| Ok::<_, NamedLockError>(())).unwrap();
 }
 
-/// With such short sections, the lock is often free again before a refused caller has asked for its holder.
+/// A caller that fails to acquire the lock then looks up its holder. These sections are so short that the lock is often
+/// free again by then, which must not cause an error.
 #[test]
 fn the_no_wait_example_never_fails_under_contention() {
     let caller = || {

@@ -1,5 +1,5 @@
-//! docs/sql-and-grants.md is true. `tests/operator/privileges.rs` and `tests/migration/own_tables.rs` test its other
-//! grants.
+//! Checks the statements and grants that docs/sql-and-grants.md lists. The remaining grants on that page are tested in
+//! `tests/operator/privileges.rs` and `tests/migration/own_tables.rs`.
 
 use std::{error::Error, sync::mpsc, time::Duration};
 
@@ -29,7 +29,7 @@ fn recorder() -> (impl Instrumentation, mpsc::Receiver<String>) {
     (record, sent)
 }
 
-/// Returns the statements of the page's block of SQL, with the abbreviation for the name expanded.
+/// Returns the statements in the SQL block of docs/sql-and-grants.md, with the placeholder `:name` expanded.
 fn documented() -> Vec<String> {
     let between = |start, end| PAGE.split_once(start).unwrap().1.split_once(end).unwrap().0;
     let name = between("stands for", ".").trim().trim_matches('`');
@@ -58,7 +58,7 @@ async fn an_async_section_adds_only_the_nonce() {
 #[test]
 fn locks_need_no_privilege_and_leave_the_variables_of_the_session_unchanged() {
     let database = database_of("54a3d8e");
-    // An account needs some privilege in a database to select it.
+    // Grant one unrelated privilege, because an account without any privilege in a database can't select that database.
     let mut conn = database.connect_with_grants(&["CREATE ON unrelated"]);
     let variables = "SHOW SESSION VARIABLES WHERE Variable_name NOT IN ('timestamp', 'statement_id')";
     let variables = |conn: &mut _| sql::<(Text, Nullable<Text>)>(variables).load::<(String, Option<String>)>(conn);

@@ -1,4 +1,4 @@
-//! A client in another language, as a process.
+//! Runs a script in another language that competes for a lock.
 
 use std::{
     path::Path,
@@ -7,7 +7,7 @@ use std::{
 
 use testkit::{database::Database, world::wait_for_some};
 
-/// It is killed when the test is over.
+/// A running script, which is killed when this value is dropped.
 pub struct Client(Child);
 
 impl Client {

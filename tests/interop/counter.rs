@@ -1,4 +1,4 @@
-//! A number in a file, which nothing protects.
+//! A counter in a file. It has no synchronization, so concurrent increments get lost.
 
 use std::{fs, thread, time::Duration};
 
@@ -17,7 +17,7 @@ impl Counter {
         self.0.path().to_str().expect("UTF-8")
     }
 
-    /// `None`: somebody is writing.
+    /// Returns `None` if the file holds no number because another thread or process is writing it.
     fn read(&self) -> Option<u32> {
         fs::read_to_string(self.path()).expect("a file").parse().ok()
     }
@@ -26,7 +26,8 @@ impl Counter {
         self.read().expect("a number")
     }
 
-    /// As the clients do: long enough for another one to come in between.
+    /// Increments the counter. Like the scripts, it sleeps between reading and writing, so that a missing lock would
+    /// lose updates.
     pub fn increment(&self) {
         let value = self.read().unwrap_or(0);
         thread::sleep(Duration::from_millis(1));

@@ -1,7 +1,7 @@
-//! Clients that others wrote, in other languages, beside sections and a pool of this crate, on one lock:
-//! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of `DATABASE_URL`.
+//! Tests that Python, PHP and Ruby clients and this crate exclude each other when they use the same lock. All
+//! contenders increment a counter in a file that only the lock protects.
 //!
-//! All of them increment a number in a file that nothing but the lock protects.
+//! Select the server with `TEST_SERVER=mariadb` (the default), `TEST_SERVER=mysql` or `DATABASE_URL`.
 
 mod client;
 mod counter;
@@ -17,9 +17,10 @@ use testkit::{
 
 use crate::{client::Client, counter::Counter};
 
-/// Increments of each contender.
+/// How often each contender increments the counter.
 const ROUNDS: u32 = 20;
-/// Processes of the client; threads with sections; threads with a pool.
+/// The number of contenders of each kind. The three kinds are script processes, threads with their own connection, and
+/// threads that share a `NamedLockPool`.
 const CONTENDERS_PER_KIND: u32 = 2;
 
 #[test]
@@ -46,8 +47,8 @@ fn ruby_with_mysql2_never_overlaps_with_plain_or_pooled_sections() {
     contend(&ruby, "with_mysql2.rb");
 }
 
-/// What the others would show if the lock were none. On a busy machine, one thread may be done before the next one
-/// begins.
+/// Proves that the counter can detect a lock that does not work. The test retries, because on a busy machine one thread
+/// may finish before the next one starts.
 #[test]
 fn without_a_lock_increments_are_lost() {
     wait_until("an increment to be lost", || {
@@ -64,7 +65,8 @@ fn without_a_lock_increments_are_lost() {
 fn contend(interpreter: &Path, script: &str) {
     let (database, name, counter) = (database(), fresh("interop"), Counter::new());
     let locks = NamedLockPool::new(database.pool_of_one());
-    // Nobody begins before all are there, for which the first one waits long on a busy machine.
+    // Hold the lock until all contenders are waiting, so that they really compete. On a busy machine, the first
+    // contender may therefore wait for a long time.
     let gate = hold_elsewhere(&name);
     let arguments = [name.as_str(), counter.path(), &ROUNDS.to_string()];
     let clients: Vec<_> =
@@ -85,7 +87,7 @@ fn contend(interpreter: &Path, script: &str) {
                 (0..ROUNDS).try_for_each(|_| locks.with_named_lock(name, PATIENCE, |_| increment())).expect("a pool");
             });
         }
-        // Of the pool, one thread waits on the server.
+        // Only one of the threads that share the `NamedLockPool` waits on the server.
         wait_until("all contenders to wait", || waiter_count(&database) == i64::from(2 * CONTENDERS_PER_KIND + 1));
         drop(gate);
     });
@@ -94,7 +96,7 @@ fn contend(interpreter: &Path, script: &str) {
     assert_free(&name);
 }
 
-/// How many sessions of this database wait for a named lock.
+/// Returns how many sessions of this database are waiting for a named lock.
 fn waiter_count(database: &Database) -> i64 {
     let query = format!(
         "SELECT COUNT(*) AS number FROM {} WHERE DB = '{}' AND STATE = 'User lock'",

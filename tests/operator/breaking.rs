@@ -1,4 +1,4 @@
-//! Getting rid of a holder.
+//! Tests `break_lock` and `kill_holder`, which kill the session that holds a lock.
 
 use std::{
     sync::mpsc::channel,
@@ -68,10 +68,11 @@ fn the_transaction_of_a_killed_holder_is_rolled_back_before_the_lock_is_free() {
     elsewhere.conn.batch_execute(&format!("CREATE TABLE {table} (n INT) ENGINE = InnoDB")).unwrap();
     begin(&mut elsewhere.conn).unwrap();
     elsewhere.conn.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).unwrap();
-    // With 8,192 rows, the rollback takes much longer than the next holder's query.
+    // Double the table to 8,192 rows, so that the rollback takes much longer than the next holder's query.
     elsewhere.conn.batch_execute(&format!("INSERT INTO {table} SELECT n FROM {table};").repeat(13)).unwrap();
 
-    // A locking read would wait for a late rollback, and a consistent read would hide its rows.
+    // The next holder needs `READ UNCOMMITTED` to notice an unfinished rollback. A locking read would wait for the
+    // rollback, and a consistent read would hide the uncommitted rows.
     let mut next = connect();
     next.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
     let (waiter, has_rows) = (id(&mut next), format!("SELECT EXISTS (SELECT * FROM {table}) AS number"));
@@ -137,7 +138,8 @@ fn break_lock_fails_after_ten_seconds_if_the_holder_does_not_die() {
     assert!(error.to_string().contains("still holds") && start.elapsed() > Duration::from_secs(9), "{error}");
 }
 
-/// Each `KILL` has a text of its own, and the server has a limit for prepared statements.
+/// Each `KILL` has a different SQL text. If these statements were cached, they would accumulate until the server's
+/// limit on prepared statements was reached.
 #[test]
 fn breaking_locks_leaves_no_statements_prepared() {
     let mut conn = operator();
@@ -150,7 +152,8 @@ fn breaking_locks_leaves_no_statements_prepared() {
     assert_eq!(first, second);
 }
 
-/// After a `KILL` has failed, the next one is sent with the setting that a Galera node without its majority needs.
+/// If a `KILL` fails, the crate retries it with `wsrep_dirty_reads` enabled, because a Galera node that has lost its
+/// majority requires that setting.
 #[test]
 fn wsrep_dirty_reads_does_not_stay_enabled_after_a_retried_kill() {
     if is_mysql() {

@@ -1,4 +1,4 @@
-//! Several servers that are one to their users, but not to a named lock.
+//! Tests replicas and clusters. They look like one database to an application, but each server has its own named locks.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -31,17 +31,16 @@ fn a_replica_is_reported_as_a_danger_and_grants_a_lock_that_is_held_on_the_prima
     assert_both_grant(&mut on_primary, &mut on_replica);
 }
 
-/// Documented in `docs/deployments.md`.
+/// `docs/deployments.md` describes this limitation.
 #[test]
 fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds() {
     let [primary, replica] = primary_and_replicas();
     let (mut on_replica, taken_before) = (connect_to(&replica), fresh("taken_before"));
     assert_eq!(get_lock(&mut on_replica, &taken_before, 0), Some(1));
 
-    // Through the application's own function, a candidate connects to wherever it leads at that moment.
     let election = |server: &Server| {
         let url = server.url().to_owned();
-        // A leader notices the demotion at its next ping, which must not come during the test.
+        // A leader notices the demotion at its next ping. A long idle limit delays that ping until after the test.
         let idle_limit = std::time::Duration::from_secs(3600);
         LeaderElection::new("demoted:leader", move || DbConnection::establish(&url)).unwrap().idle_limit(idle_limit)
     };
@@ -60,7 +59,6 @@ fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds
     assert_eq!(release_lock(&mut on_replica, &taken_before), Some(1), "it was still held");
 }
 
-/// Galera on MariaDB, Group Replication on MySQL.
 #[test]
 fn a_node_of_a_multi_writer_cluster_is_reported_as_a_danger() {
     let (node, topic) = match is_mysql() {
@@ -72,7 +70,7 @@ fn a_node_of_a_multi_writer_cluster_is_reported_as_a_danger() {
     let report = server_report(&mut conn).unwrap();
     assert_eq!(findings_on(&report, topic).len(), 1, "{report}");
     assert_finding(&report, topic, Severity::Danger, if is_mysql() { "members: 1" } else { "my_wsrep_cluster" });
-    // A group has channels of its own.
+    // Group Replication uses replication channels internally, but they must not make the node count as a replica.
     for mode in ["", "NO_BACKSLASH_ESCAPES"] {
         conn.batch_execute(&format!("SET SESSION sql_mode = '{mode}'")).unwrap();
         let report = server_report(&mut conn).unwrap();

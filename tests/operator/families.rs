@@ -1,4 +1,5 @@
-//! How the list shows permits and shared locks.
+//! Tests how `named_locks` groups the locks that make up a set of permits or a shared lock. Such a group is called a
+//! family.
 
 use std::thread::{self, JoinHandle};
 
@@ -20,7 +21,7 @@ fn hold(server: &Server, lock: NamedLock) -> (u64, Guard) {
     (guard.connection_id().get(), guard)
 }
 
-/// A session that waits for the lock, and then releases it.
+/// Spawns a thread that waits for `lock` and then releases it. Also returns the thread's connection ID.
 fn spawn_section(server: &Server, lock: &NamedLock) -> (u64, JoinHandle<Result<(), NamedLockError>>) {
     let mut conn = connect_to(server);
     let (id, lock) = (id(&mut conn), lock.clone().timeout(PATIENCE));
@@ -31,12 +32,11 @@ fn grouped(conn: &mut DbConnection) -> GroupedLocks {
     named_locks(conn).unwrap().grouped()
 }
 
-/// What is listed of this family.
 fn family(conn: &mut DbConnection, name: &str) -> Option<LockFamily> {
     grouped(conn).families.into_iter().find(|family| family.name.as_str().eq_ignore_ascii_case(name))
 }
 
-/// Awaits that this is listed of the family.
+/// Waits until the family `name` is listed and satisfies `shows`, and returns it.
 #[track_caller]
 fn wait_for_family(conn: &mut DbConnection, name: &str, shows: impl Fn(&LockFamily) -> bool) -> LockFamily {
     wait_for_some(&format!("{name} to be listed so"), || family(conn, name).filter(&shows))
@@ -50,7 +50,9 @@ fn first_in_line(family: &LockFamily) -> Option<u64> {
     family.first_in_line.as_ref().map(|first| first.session.connection_id.get())
 }
 
-/// Those behind the first in line. A section asks first without waiting, and may be listed for that moment, too.
+/// Returns the connection IDs of the sessions that wait behind the first in line. A section first tries to acquire
+/// without waiting, and can briefly be listed then too. That attempt's statement contains `FIELD(`, so we filter it
+/// out.
 fn waiters(family: &LockFamily) -> Vec<u64> {
     let waits = |waiter: &&SessionInfo| waiter.statement.as_ref().is_some_and(|text| !text.contains("FIELD("));
     family.waiters.iter().filter(waits).map(|waiter| waiter.connection_id.get()).collect()
@@ -98,7 +100,7 @@ fn an_exclusive_holder_is_listed_once_with_its_waiters() {
     let holder = &family.holders[0];
     assert_eq!((holder.session.connection_id.get(), holder.is_exclusive, holder.numbers.len()), (alone, true, 64));
     assert_eq!(waiters(&family), [waiter]);
-    // As text, too.
+    // The `Display` output must also mention the holder only once.
     let text = named_locks(&mut conn).unwrap().to_string();
     assert_eq!(text.matches(&format!("connection {alone} ")).count(), 1, "{text}");
 
@@ -146,7 +148,8 @@ fn the_first_in_line_is_identified_even_if_the_server_does_not_report_the_locks_
     let (behind, behind_thread) = spawn_section(server(), &permits.permit());
     wait_until_waiting(behind);
 
-    // Once a second, the server looks whether its client is still there, and for that moment it does not wait.
+    // Poll, because the server briefly interrupts a wait once per second to check that the client is still connected.
+    // During that check, the session is not listed as waiting.
     let mut list = GroupedLocks::default();
     wait_until("the one behind it to be listed", || {
         list = grouped(&mut conn);
@@ -175,7 +178,7 @@ fn breaking_the_listed_lock_of_a_holder_kills_only_that_holder() {
     let listed = family(&mut conn, &name).unwrap();
     let broken = break_lock(&mut conn, &listed.holders[1].lock).unwrap();
     assert_eq!(broken.map(|session| session.connection_id.get()), Some(two));
-    // The list may have a lock for a moment after it is free.
+    // Poll, because the server may still list a lock for a moment after the lock has become free.
     let left = wait_for_family(&mut conn, &name, |family| family.holders.len() == 1);
     assert_eq!(ids_and_numbers(&left.holders), [(one, &[1][..])]);
     two_guard.release().map(drop).unwrap_err();

@@ -1,4 +1,4 @@
-//! Servers that list their locks, accounts with few rights, and sessions that wait.
+//! Helpers that provide servers that can list their locks, accounts with few privileges, and waiting sessions.
 
 use std::{
     sync::{Arc, Mutex, OnceLock},
@@ -15,8 +15,8 @@ use test_server::Server;
 
 use testkit::{backend::DbConnection, clusters::start, world::*};
 
-/// Makes the shared server list its locks. Returns whether it is a MariaDB without its plugin, which then uses the
-/// Performance Schema.
+/// Enables the listing of locks on the shared server. Returns `true` if the server is a MariaDB on which the
+/// `metadata_lock_info` plugin can't be installed. The Performance Schema is enabled instead in that case.
 pub fn lacks_plugin() -> bool {
     static LACKS_PLUGIN: OnceLock<bool> = OnceLock::new();
     *LACKS_PLUGIN.get_or_init(|| {
@@ -33,13 +33,14 @@ pub const PLUGIN: &str = "MariaDB's plugin metadata_lock_info";
 const INSTRUMENT_ON: &str =
     "UPDATE performance_schema.setup_instruments SET ENABLED = 'YES' WHERE NAME = 'wait/lock/metadata/sql/mdl'";
 
-/// A connection to the shared server, which lists its locks.
+/// Connects to the shared server, after making sure that it can list its locks.
 pub fn operator() -> DbConnection {
     lacks_plugin();
     connect()
 }
 
-/// A server whose Performance Schema lists its locks: MySQL's always does.
+/// Returns a server that lists its locks in the Performance Schema. For MySQL, that is the shared server. MariaDB needs
+/// a separate server that is started with the instrument enabled.
 pub fn with_performance_schema() -> &'static Server {
     static PRIVATE: OnceLock<Server> = OnceLock::new();
     match is_mysql() {
@@ -48,7 +49,8 @@ pub fn with_performance_schema() -> &'static Server {
     }
 }
 
-/// A connection of a new account of the shared server, whose name and rights are these.
+/// Creates `account` on the shared server, grants it `rights` and `SELECT` on the test database, and connects as that
+/// account.
 pub fn connect_as(account: &str, rights: &[&str]) -> DbConnection {
     let quoted = format!("'{}'@'localhost'", account.replace('\'', "''"));
     let mut root = operator();
@@ -64,19 +66,19 @@ pub fn reconnect_as(account: &str) -> DbConnection {
     DbConnection::establish(&server().url().replacen("root", &encoded, 1)).expect("a connection of a new account")
 }
 
-/// A name in a scope of its own, and the scope.
+/// Creates a unique scope, and returns the lock `name` in that scope together with the scope.
 pub fn scoped(name: &str) -> (LockName, String) {
     let scope = fresh("scope");
     (LockName::scoped(&scope, name).unwrap(), scope)
 }
 
-/// What is listed of this lock.
+/// Returns the entry for the lock `name` in `list`, if there is one.
 pub fn listed_state(list: &NamedLocks, name: &LockName) -> Option<LockState> {
     let listed = list.with_prefix(name.as_str()).find(|lock| lock.name.eq_ignore_ascii_case(name.as_str()));
     listed.cloned()
 }
 
-/// Awaits that the list shows this of the lock.
+/// Waits until the lock `name` is listed with a state that satisfies `shows`, and returns that state.
 #[track_caller]
 pub fn wait_for_state(
     conn: &mut DbConnection,
@@ -87,10 +89,10 @@ pub fn wait_for_state(
     wait_for_some(what, || listed_state(&named_locks(conn).unwrap(), name).filter(&shows))
 }
 
-/// Connection ids in the order in which their sections ran.
+/// The connection IDs of several sections, in the order in which the sections ran.
 pub type RunOrder = Arc<Mutex<Vec<u64>>>;
 
-/// A thread whose section waits for the lock.
+/// Spawns a thread that waits for the lock, and appends its connection ID to `ran` once it holds the lock.
 pub fn spawn_waiter(mut conn: DbConnection, name: &LockName, ran: &RunOrder) -> JoinHandle<Result<(), NamedLockError>> {
     let (name, ran, own) = (name.clone(), Arc::clone(ran), id(&mut conn));
     std::thread::spawn(move || {

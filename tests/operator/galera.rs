@@ -1,4 +1,4 @@
-//! Nodes of Galera clusters.
+//! Tests Galera nodes that are cut off from the majority of their cluster.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
@@ -34,7 +34,7 @@ fn a_galera_node_without_its_majority_is_reported_as_a_danger_and_still_grants_l
     assert_finding(&report, Topic::Galera, Severity::Danger, "non-Primary");
     assert_eq!(get_lock(&mut conn, "granted", 0), Some(1));
 
-    // As the finding advises.
+    // Check the report's advice that `KILL` works on this node only with `wsrep_dirty_reads`.
     let mut operator = connect_to(&cluster.nodes[0]);
     let kill = format!("KILL {}", id(&mut conn));
     operator.batch_execute(&kill).expect_err("error 1047");
@@ -42,7 +42,8 @@ fn a_galera_node_without_its_majority_is_reported_as_a_danger_and_still_grants_l
     wait_until("the lock to be free", || get_lock(&mut operator, "granted", 0) == Some(1));
 }
 
-/// There `KILL`, `COMMIT` and `ROLLBACK` are error 1047, until `SET SESSION wsrep_dirty_reads = ON`.
+/// On a node without a majority, `KILL`, `COMMIT` and `ROLLBACK` fail with error 1047 unless the session has enabled
+/// `wsrep_dirty_reads`.
 #[test]
 fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     if is_mysql() {
@@ -61,7 +62,8 @@ fn a_galera_node_that_loses_its_majority_in_a_section_keeps_no_lock() {
     begin(&mut idle).unwrap();
     write(&mut idle, "idle");
 
-    // Three connections that live on, as plain ones do, in a section each.
+    // Run three nested sections, each on its own connection. No pool closes these connections afterwards, so the
+    // sections themselves must free their locks.
     let (mut plain, mut left_open, mut committing) = (connect(), connect(), connect());
     let outcome = plain.with_named_lock("plain", SOON, |_| {
         let outcome = left_open.with_named_lock("left_open", SOON, |conn| {

@@ -1,4 +1,4 @@
-//! Members of MySQL's Group Replication groups.
+//! Tests locks and server reports on the members of a MySQL Group Replication group.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
@@ -31,7 +31,8 @@ fn two_members_of_a_group_both_grant_the_same_lock_even_if_one_has_failed() {
     }
     assert_both_grant(&mut on_first, &mut on_second);
 
-    // The second can't follow, since it has the row already.
+    // Make replication fail on the second member, by inserting a row there before the first member inserts the same
+    // row.
     let table = fresh("in_conflict");
     on_first.batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     let insert = format!("INSERT INTO test.{table} VALUES (1)");
@@ -57,7 +58,7 @@ fn a_primary_is_reported_as_a_danger_after_demotion_loss_of_majority_or_leaving_
     assert_finding(&report(&servers[1]), Topic::GroupReplication, Severity::Danger, "secondary");
     assert_both_grant(&mut connect_to(&servers[0]), &mut connect_to(&servers[1]));
 
-    // Documented in `docs/deployments.md`.
+    // A section on the old primary does not notice a switchover, as `docs/deployments.md` warns.
     let name = fresh("demoted");
     let outcome = connect_to(&servers[0]).with_named_lock(&name, SOON, |_| {
         switch_over_to(&servers[1]);

@@ -1,5 +1,5 @@
-//! HAProxy, which cuts what is idle for longer than its timeouts: sessions in a section, and sessions that wait for a
-//! lock.
+//! Tests sections behind HAProxy, which closes connections that are idle for longer than its timeouts. That affects
+//! both sessions that hold a lock and sessions that wait for one.
 
 use std::{thread, time::Duration};
 
@@ -9,7 +9,7 @@ use testkit::world::*;
 
 use crate::proxies::*;
 
-/// Of the proxy: `timeout client` and `timeout server`. Enough for a ping that is late on a busy machine.
+/// HAProxy's `timeout client` and `timeout server`. The value leaves room for a ping that is late on a busy machine.
 const IDLE: Duration = Duration::from_secs(6);
 
 fn haproxy() -> Option<Proxy> {
@@ -50,7 +50,7 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
     assert_free(&name);
 }
 
-/// Documented in `docs/deployments.md`.
+/// `docs/deployments.md` describes this limitation.
 #[test]
 fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_waiter() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };
@@ -60,7 +60,7 @@ fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_wa
     let elsewhere = hold_elsewhere(&name);
     let outcome = conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(()));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
-    // The server looks once a second whether who waits is still there.
+    // The server checks only once per second whether a waiting client is still connected.
     wait_until("the waiting session to be gone", || !is_alive(own));
 
     let outcome = proxy.connect().with_named_lock(&name, IDLE / 12, |_| Ok::<_, NamedLockError>(()));

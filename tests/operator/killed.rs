@@ -1,7 +1,7 @@
-//! An operator's query that `KILL QUERY` interrupts returns the right result or none.
+//! Tests that an operator's query returns either the correct result or an error when `KILL QUERY` interrupts it.
 //!
-//! Servers respond to some queries that were interrupted, without an error, as if there were nothing: a subquery of
-//! `EXISTS` that is interrupted is false.
+//! For some interrupted queries, servers return an empty result instead of an error. For example, an interrupted
+//! `EXISTS` subquery evaluates to false.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -24,10 +24,11 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// How long a query is asked over and over.
+/// The minimum time for which each test repeats its query.
 const MIN_DURATION: Duration = Duration::from_secs(3);
 
-/// Asks while another session interrupts, as often as it can. `ask` returns whether it got a response.
+/// Calls `query` repeatedly while `killer` keeps sending `KILL QUERY` to the session of `conn`. The closure returns
+/// whether its query succeeded, and at least one call must succeed.
 fn repeat_under_kill_query(
     conn: &mut DbConnection,
     mut killer: DbConnection,
@@ -40,8 +41,8 @@ fn repeat_under_kill_query(
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 killer.batch_execute(&format!("KILL QUERY {own}")).expect("a session to interrupt");
-                // So that some of it gets a response, and each statement is interrupted at some time: it lasts longer
-                // on a busy machine.
+                // Pause for a random time, so that some queries succeed and each statement is interrupted at some
+                // point. The pauses grow, because queries take longer on a busy machine.
                 thread::sleep(Duration::from_micros(fastrand::u64(..1000 << start.elapsed().as_secs().min(10))));
             }
         });

@@ -1,4 +1,4 @@
-//! What the list shows.
+//! Tests what `named_locks`, `is_free` and `holder` report about locks and their sessions.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn a_held_lock_is_listed_with_its_holder() {
     let elsewhere = hold_elsewhere(name.as_str());
 
     let mut conn = operator();
-    // A server may show a statement for a moment after its response.
+    // Poll, because the server may still show a statement for a moment after it has sent the response.
     let lock = wait_for_state(&mut conn, &name, "the holder to be idle in its database", |lock| {
         lock.holder.as_ref().is_some_and(|holder| holder.statement.is_none() && holder.database.is_some())
     });
@@ -36,7 +36,7 @@ fn a_held_lock_is_listed_with_its_holder() {
 fn a_free_lock_is_not_listed() {
     let (name, scope) = scoped("freed");
     let gone = hold_elsewhere(name.as_str()).id;
-    // The list may have a lock for a moment after it is free.
+    // Wait for the session to end too, because the server may still list a lock for a moment after it is free.
     wait_until("its session to end", || holder(name.as_str()).is_none() && !is_alive(gone));
     let list = named_locks(&mut operator()).unwrap();
     assert_eq!(list.in_scope(&scope).collect::<Vec<_>>(), Vec::<&LockState>::new());
@@ -89,7 +89,8 @@ fn the_list_is_filtered_by_prefix_and_by_scope_ignoring_case() {
     assert_eq!(list.with_prefix("").count(), list.locks.len());
 }
 
-/// The order has nothing else to follow: later connections ask first, all of them within a second or so.
+/// The newest connection starts waiting first, and all waits begin within about a second. So sorting by connection ID
+/// or by seconds waited would not produce the expected order.
 #[test]
 fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let server = with_performance_schema();
@@ -101,7 +102,7 @@ fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let mut waiting: Vec<DbConnection> = (0..4).map(|_| connect_to(server)).collect();
     let mut expected = Vec::new();
     let mut threads = Vec::new();
-    // One of them is inside a transaction, not the first.
+    // Put one waiter inside a transaction. This connection starts waiting last.
     waiting[0].batch_execute("BEGIN").unwrap();
     while let Some(mut last) = waiting.pop() {
         expected.push(id(&mut last));
@@ -131,7 +132,7 @@ fn waiters_are_listed_as_unassigned_if_the_server_does_not_report_their_lock() {
         return skip_without(PLUGIN);
     }
     if is_mysql() {
-        return skip("MariaDB"); // It always says.
+        return skip("MariaDB"); // MySQL always reports which lock a session waits for.
     }
     let (name, ran) = (LockName::new(fresh("unassigned_waiters")).unwrap(), RunOrder::default());
     let holding = hold_elsewhere(name.as_str());
@@ -141,7 +142,8 @@ fn waiters_are_listed_as_unassigned_if_the_server_does_not_report_their_lock() {
     wait_until_waiting(waiter);
 
     let mut conn = operator();
-    // Once a second, the server looks whether its client is still there, and for that moment it does not wait.
+    // Poll, because the server briefly interrupts a wait once per second to check that the client is still connected.
+    // During that check, the session is not listed as waiting.
     wait_until("the waiter to be listed apart", || {
         let list = named_locks(&mut conn).unwrap();
         assert_eq!(listed_state(&list, &name).expect("the lock is listed").waiters, []);
@@ -156,11 +158,12 @@ fn the_hold_time_is_listed_if_mariadbs_plugin_reports_it() {
     if lacks_plugin() {
         return skip_without(PLUGIN);
     }
-    // The plugin has no time of a lock that is older than itself.
+    // Install the plugin before acquiring the lock, because the plugin reports no hold time for locks that were
+    // acquired earlier.
     let mut conn = operator();
     let (name, _) = scoped("since");
     let mut elsewhere = hold_elsewhere(name.as_str());
-    // MySQL has no such table, and that of MariaDB 10.5 no such column.
+    // MySQL has no `METADATA_LOCK_INFO` table, and in MariaDB 10.5 the table has no `LOCK_TIME_MS` column.
     let has_time = "SELECT COUNT(*) AS number FROM information_schema.COLUMNS \
                     WHERE TABLE_NAME = 'METADATA_LOCK_INFO' AND COLUMN_NAME = 'LOCK_TIME_MS'";
     let has_time = number(&mut conn, has_time) == Some(1);
@@ -169,7 +172,7 @@ fn the_hold_time_is_listed_if_mariadbs_plugin_reports_it() {
         assert_eq!(held_for(), None);
     } else {
         wait_until("the time to pass", || held_for().expect("a time") > Duration::from_millis(100));
-        // Not that of its present statement.
+        // A new statement of the holder must not reset the hold time.
         elsewhere.conn.batch_execute("SELECT 1").unwrap();
         assert!(held_for() > Some(Duration::from_millis(100)));
         assert!(held_for() < Some(SOON));

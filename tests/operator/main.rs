@@ -1,6 +1,7 @@
-//! What an operator sees and can do, on real servers, with what is in the way really in the way.
+//! Tests the `operator` module, which lists locks, breaks them and reports on a server. The tests use real servers,
+//! clusters and proxies.
 //!
-//! `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Select the server with `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod breaking;
 mod clusters;

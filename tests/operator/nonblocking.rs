@@ -1,4 +1,4 @@
-//! An operator's functions on async connections.
+//! Tests the async versions of the `operator` functions.
 
 use diesel::sql_query;
 use diesel_async::RunQueryDsl;
@@ -20,7 +20,7 @@ use testkit::{
 };
 use tokio::time::timeout;
 
-/// To the shared server, which lists its locks.
+/// Connects to the shared server, after making sure that it can list its locks.
 async fn operator() -> AsyncDbConnection {
     crate::fixture::lacks_plugin();
     connect().await
@@ -30,7 +30,8 @@ fn lock_name(what: &str) -> LockName {
     LockName::new(fresh(what)).unwrap()
 }
 
-/// Also in generic code, and in a task of another thread.
+/// This function is generic, and is called in a spawned task, to check that `is_free` and `holder` compile in such
+/// code.
 async fn is_free_and_holder<C: NamedLockConnection<Db>>(conn: &mut C, name: &LockName) -> (bool, Option<SessionInfo>) {
     (is_free(conn, name).await.unwrap(), holder(conn, name).await.unwrap())
 }
@@ -60,7 +61,8 @@ async fn locks_are_listed_with_their_holders_and_waiters() {
         async move { waiting.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await }
     });
     tokio::task::spawn_blocking(move || wait_until_waiting(waiter)).await.unwrap();
-    // Once a second, a session that waits looks after its client, and is not seen to wait for that moment.
+    // Poll, because the server briefly interrupts a wait once per second to check that the client is still connected.
+    // During that check, the session is not listed as waiting.
     let is_listed = timeout(SOON, async {
         loop {
             let list = named_locks(&mut conn).await.unwrap();
@@ -101,7 +103,8 @@ async fn the_server_report_equals_that_of_a_blocking_connection() {
     assert_eq!(report, diesel_named_lock::operator::server_report(&mut world::connect()).unwrap());
 }
 
-/// The server's number decides, since on these connections Diesel calls every error `Unknown`.
+/// On async connections, Diesel gives these errors the kind `Unknown`, so the crate must recognize a missing privilege
+/// by the server's error number.
 #[tokio::test]
 async fn a_missing_privilege_returns_denied_with_a_grant_statement() {
     let (name, user, mut conn) = (lock_name("denied"), fresh("u"), operator().await);
@@ -153,7 +156,8 @@ async fn dropping_named_locks_at_any_await_marks_the_connection_as_broken() {
     assert!(dropped >= 3, "a list takes three statements at least, and was dropped {dropped} times");
 }
 
-/// The application drops a query of its own: no list is made of the response to that one.
+/// The application drops one of its own queries before the response arrives. The next call must not mistake that
+/// response for its own.
 #[tokio::test]
 async fn is_free_and_named_locks_fail_on_a_connection_with_an_unread_response() {
     let (name, mut conn) = (lock_name("out_of_step"), connect_slowly_to(server().tcp_url()).await);

@@ -1,4 +1,5 @@
-//! An account without the privilege is told which one it lacks, and the `GRANT` that is said gives it.
+//! Tests that an operation without the required privilege fails with a `GRANT` statement, and that executing this
+//! statement fixes the problem.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ fn grant_of<T: std::fmt::Debug>(outcome: Result<T, OperatorError>) -> String {
     }
 }
 
-/// The name of the account needs quoting.
+/// The account's name contains `'` and `@`, to check that the `GRANT` statement quotes it.
 #[test]
 fn listing_without_the_privilege_fails_with_a_grant_statement_that_fixes_it() {
     if lacks_plugin() {
@@ -84,7 +85,8 @@ fn break_lock_returns_none_if_the_holder_releases_the_lock_after_a_denied_kill()
     assert_free(name.as_str());
 }
 
-/// MySQL's own protection of those that have it (MySQL manual, "Account Categories").
+/// MySQL lets only accounts with `SYSTEM_USER` kill the session of an account that has this privilege, such as root.
+/// See "Account Categories" in the MySQL manual.
 #[test]
 fn a_denied_kill_of_a_system_user_session_names_that_privilege() {
     let right = match is_mysql() {

@@ -1,4 +1,4 @@
-//! Real proxies, that `tests/setup.sh` fetched.
+//! Starts the real proxies, HAProxy and MySQL Router, that `tests/setup.sh` has downloaded.
 
 use std::{
     fs,
@@ -13,7 +13,8 @@ use url::Url;
 
 use testkit::{backend::DbConnection, clusters::low_port, world::*};
 
-/// A proxy in front of a server, gone with this process however that ends.
+/// A proxy process in front of a server. The proxy exits when the test process ends, even if the test process is
+/// killed.
 pub struct Proxy {
     port: u16,
     process: Child,
@@ -21,15 +22,16 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The configuration is made from the proxy's port and a folder of its own. Returns `None` if the program is not
-    /// installed.
+    /// Starts the proxy `program`, or returns `None` if it is not installed. `configuration` gets the proxy's port and
+    /// a temporary folder, and returns the content of the configuration file.
     pub fn start(program: &str, configuration: impl Fn(u16, &Path) -> String) -> Option<Self> {
         let unpacked = proxies_folder()?;
         let (port, folder) = (low_port(), tempfile::tempdir().expect("a folder"));
         let file = folder.path().join("proxy.conf");
         fs::write(&file, configuration(port, folder.path())).expect("a configuration");
         let option = if program == "haproxy" { "-f" } else { "-c" };
-        // Ends the proxy when the other end of the pipe is closed, which the kernel does for a process that is killed.
+        // The shell kills the proxy once the shell's stdin is closed. The kernel closes our end of that pipe even if
+        // this process is killed.
         let process = Command::new("/bin/sh")
             .args(["-c", r#"log=$1; shift; "$@" </dev/null >"$log" 2>&1 & read -r _; kill -9 $!"#, "keeper"])
             .arg(folder.path().join("log"))
@@ -44,7 +46,7 @@ impl Proxy {
         Some(proxy)
     }
 
-    /// Not encrypted, so that the proxy reads along.
+    /// Returns the proxy's URL. It disables TLS so that the proxy can inspect the traffic.
     pub fn url(&self) -> String {
         test_server::with_scheme(&format!("root@127.0.0.1:{}/test?ssl_mode=disabled", self.port))
     }
@@ -56,12 +58,12 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // Closes the pipe first.
+        // `wait` first closes the shell's stdin, which makes the shell kill the proxy.
         let _ = self.process.wait();
     }
 }
 
-/// `127.0.0.1:3306`, of the shared server.
+/// Returns the address of the shared server, in the form `127.0.0.1:3306`.
 pub fn upstream() -> String {
     let url = Url::parse(server().tcp_url()).expect("a URL");
     format!("127.0.0.1:{}", url.port().expect("a port"))

@@ -1,5 +1,6 @@
-//! Proxies that serve a client by two sessions. They execute only the statement that was prepared last, so its cache
-//! must be off.
+//! Tests the crate behind a simulated proxy that spreads one client's statements over two server sessions.
+//!
+//! The proxy can only execute the statement that was prepared last, so the client's statement cache must be disabled.
 
 use std::{
     io::{self, Read, Write},
@@ -25,14 +26,14 @@ use testkit::{
 
 use crate::report::assert_finding;
 
-/// What a packet of a client begins with (MySQL internals manual, "Command Phase").
+/// The first payload byte of a client's packet identifies its command (MySQL internals manual, "Command Phase").
 const COM_QUERY: u8 = 0x03;
 const COM_STMT_PREPARE: u8 = 0x16;
-/// What a server's packet begins with when the client is in.
+/// The first payload byte of the server's packet that confirms a successful login.
 const OK: u8 = 0x00;
 
-/// Connects through such a proxy, which ends with its client or its first session. `route` says whether a statement
-/// goes to the second session.
+/// Starts a proxy with one session on each of `servers`, and connects through it. A statement goes to the second
+/// session if `route` returns `true` for its SQL. The proxy stops when the client or the first session disconnects.
 fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + Send + 'static) -> DbConnection {
     let [first, second] =
         servers.map(|server| url::Url::parse(server.tcp_url()).unwrap().socket_addrs(|| None).unwrap()[0]);
@@ -53,7 +54,8 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
         }
         let mut turn = 0;
         loop {
-            // Only the session that was asked responds, so both may speak to the client.
+            // Only the session that gets this packet will respond, so the two threads that copy responses to the client
+            // can't interfere with each other.
             let packet = read_packet(&mut client)?;
             if [COM_QUERY, COM_STMT_PREPARE].contains(&packet[HEADER]) {
                 turn = usize::from(route(String::from_utf8_lossy(&packet[HEADER + 1..]).trim()));
@@ -63,7 +65,7 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
         #[allow(unreachable_code, reason = "it tells the type")]
         io::Result::Ok(())
     });
-    // What is encrypted can't be handed out.
+    // Disable TLS, because the proxy must read the statements to route them.
     let mut conn =
         DbConnection::establish(&test_server::with_scheme(&format!("root@127.0.0.1:{port}/test?ssl_mode=disabled")))
             .unwrap();
@@ -71,7 +73,8 @@ fn connect_through(servers: [&Server; 2], mut route: impl FnMut(&str) -> bool + 
     conn
 }
 
-/// What the client says to the first session goes to the second as well: without a password, it is the same.
+/// Logs in to both sessions by sending the client's packets to each. This works because the account has no password, so
+/// both sessions expect the same packets.
 fn log_in(client: &mut TcpStream, sessions: &mut [TcpStream; 2]) -> io::Result<()> {
     let [first, second] = sessions;
     let mut greeting = read_packet(first)?;
@@ -89,7 +92,7 @@ fn log_in(client: &mut TcpStream, sessions: &mut [TcpStream; 2]) -> io::Result<(
 
 const HEADER: usize = 4;
 
-/// A packet with its header: three bytes of length, one of sequence.
+/// Reads one packet, including its header. The header consists of a three-byte length and a one-byte sequence number.
 fn read_packet(from: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut packet = vec![0; HEADER];
     from.read_exact(&mut packet)?;
@@ -133,7 +136,8 @@ mod clusters {
         connect_to(&servers[0]).batch_execute(table).unwrap();
         for route in [is_read, is_read_without_lock] {
             let (mut conn, name) = (connect_through(servers.each_ref(), route), fresh("split"));
-            // What an earlier statement has left in the replica's session must not pass for a token.
+            // Leave a `LAST_INSERT_ID` in the replica's session. `next_token` must not mistake that stale value for a
+            // token.
             number(&mut conn, "SELECT LAST_INSERT_ID(7) AS number");
             let error = conn.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap_err();
             assert!(error.to_string().contains("proxy"), "{error}");

@@ -1,4 +1,4 @@
-//! What is said about a server on its own.
+//! Tests the findings of `server_report` for a standalone server.
 
 use std::thread;
 
@@ -60,7 +60,8 @@ fn timeouts_that_are_too_short_for_long_sections_are_reported() {
     }
 }
 
-/// `SHOW VARIABLES` is of the session; new sessions have the global value.
+/// The report must check the global value too. `SHOW VARIABLES` shows only the session's value, but new sessions start
+/// with the global one.
 #[test]
 fn autocommit_that_is_off_is_reported() {
     let server = start(&[]);
@@ -73,7 +74,7 @@ fn autocommit_that_is_off_is_reported() {
     assert_eq!(findings_on(&server_report(&mut after).unwrap(), Topic::Autocommit), Vec::<&Finding>::new());
 }
 
-/// `SHOW` would say nothing, too.
+/// `sql_select_limit` also truncates the results of `SHOW` statements.
 #[test]
 fn the_report_and_the_list_fail_if_sql_select_limit_could_hide_rows() {
     let mut conn = connect();
@@ -94,7 +95,7 @@ fn the_report_and_the_list_fail_if_sql_select_limit_could_hide_rows() {
 #[test]
 fn a_small_server_thread_pool_is_reported_but_suffices_for_a_named_lock_pool() {
     if is_mysql() {
-        return skip("MariaDB"); // There it is a plugin, for a server that Oracle sells.
+        return skip("MariaDB"); // MySQL's thread pool is a plugin for the commercial edition.
     }
     let options = ["--thread-handling=pool-of-threads", "--thread-pool-max-threads=4"];
     let server = start(&options);

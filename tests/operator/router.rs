@@ -1,4 +1,4 @@
-//! MySQL Router.
+//! Tests locks and server reports behind MySQL Router.
 
 use std::{
     collections::HashSet,
@@ -17,7 +17,8 @@ use testkit::world::*;
 
 use crate::{proxies::*, report::assert_finding};
 
-/// Its configuration besides what every one needs: of `[routing]`, and other sections.
+/// Starts MySQL Router with a minimal configuration. `routing` adds options to the `[routing]` group, and `others` adds
+/// further groups.
 fn router(routing: &str, others: &str) -> Option<Proxy> {
     let (upstream, unpacked) = (upstream(), proxies_folder()?);
     Proxy::start("mysqlrouter", |port, folder| {
@@ -42,7 +43,8 @@ fn mysql_router_is_recognized_by_its_connection_attributes() {
     assert_finding(&report, Topic::Proxy, Severity::Warning, "MySQL Router");
 }
 
-/// A statement that fails after its columns were told is too much for it, and it cuts the connection.
+/// Router closes the connection if a statement fails after the server has sent its column definitions. That is what
+/// happens when a fractional timeout expires.
 #[test]
 fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_seconds_return_timeout() {
     if !is_mysql() {
@@ -52,14 +54,15 @@ fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_se
     let name = fresh("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
-    // If the time ran out during the first try, which does not wait, no statement would fail.
+    // The timeout is long so that it can't expire during the first attempt, which does not wait. In that case no
+    // statement would fail.
     let outcome = wait(Duration::from_millis(10_300));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
     let outcome = wait(Duration::from_secs(1));
     assert!(matches!(outcome, Err(NamedLockError::Timeout { .. })), "{outcome:?}");
 }
 
-/// It keeps a session for the client from the first prepared statement on.
+/// Router pins a session to a client as soon as the client prepares a statement.
 #[test]
 fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session() {
     if !is_mysql() {
@@ -97,7 +100,8 @@ fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session
     );
 }
 
-/// Documented in `docs/deployments.md`. A section is no such client: its lock is released before.
+/// `docs/deployments.md` describes this limitation. Sections are not affected, because they release their lock before
+/// the connection is closed.
 #[test]
 fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_holds_one() {
     if !is_mysql() {

@@ -1,4 +1,4 @@
-//! A server that does not list its locks says so, and what is said to switch it on does so.
+//! Tests that `named_locks` fails on a server that can't list its locks, and that the remedy in the error works.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
@@ -13,7 +13,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Each in turn, since each is of the whole server.
+/// The settings affect the whole server, so this test switches them off one after another.
 #[test]
 fn a_disabled_lock_list_is_reported_with_the_statement_that_enables_it() {
     if lacks_plugin() {
@@ -51,7 +51,7 @@ fn a_server_without_performance_schema_returns_list_unavailable_with_a_remedy() 
     assert!(error.to_string().contains(remedy), "{error}");
 }
 
-/// Documented at `named_locks`.
+/// The documentation of `named_locks` describes this difference.
 #[test]
 fn a_lock_acquired_before_listing_was_enabled_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
     if lacks_plugin() {

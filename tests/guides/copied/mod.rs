@@ -1,4 +1,4 @@
-//! The recipes, exactly as the guides show them.
+//! Exact copies of the code examples ("recipes") in the guides, so that the tests can call them.
 
 pub mod async_helper;
 pub mod bounded_run;
@@ -22,7 +22,7 @@ pub mod service {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    // The rest of that recipe is a `main` that never returns.
+    // `service.rs` is only a part of its recipe. The rest is a `main` that never returns, which a test can't call.
     include!("service.rs");
 }
 pub mod statement_cache;

@@ -1,4 +1,4 @@
-//! A section on the server of `DATABASE_URL`, by an application that links no C library.
+//! An application that links no C client library. It runs one section on the server at `DATABASE_URL`.
 
 use std::{env, error::Error, time::Duration};
 

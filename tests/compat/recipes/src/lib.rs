@@ -1,1 +1,1 @@
-//! Nothing: the recipes are in `tests/`.
+//! This library is empty. The package exists only for the tests in `tests/`.

@@ -1,7 +1,8 @@
-//! `job KEY COMMAND...` migrates, runs the command as a job once for the key, and prints the outcome. The key `-`
-//! stands for the current period.
+//! `job KEY COMMAND...` runs the migrations, runs the command as a job once for the key, and prints the outcome. The
+//! key `-` stands for the current period.
 //!
-//! It is built with 915f84b, with 54a3d8e and with today's release.
+//! `tests/install/run` builds this program with the current release, and with the old releases at commits 915f84b and
+//! 54a3d8e.
 
 use std::{env, error::Error, process::Command, time::Duration};
 

@@ -1,7 +1,7 @@
-//! A service that was written for 491ff8d, with every name that has changed since. It is built with that release and
-//! with today's.
+//! A service that was written for the first release (commit 491ff8d), and uses every name that has changed since.
+//! `tests/install/run` builds it with that release and with the current one.
 //!
-//! It migrates, runs a job once, and prints a checked token from each of 20 sections.
+//! The service runs the migrations and a one-time job. It then runs 20 sections, and prints the fencing token of each.
 #![allow(deprecated)]
 
 use std::{env, error::Error, time::Duration};
@@ -51,7 +51,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The check fails if another process got a token during the section.
+/// Acquires the lock, checks the section's fencing token and returns it. The check fails if another process was issued
+/// a token during the section.
 fn checked_token(conn: &mut impl MysqlSession) -> Result<FencingToken, FenceError> {
     let name = LockName::hashed("Größe des Berichts");
     conn.with_fenced_lock(&name, TIMEOUT, |conn, token| {

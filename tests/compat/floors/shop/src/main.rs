@@ -1,4 +1,5 @@
-//! One instance migrates, seeds, sells and sends a report. It prints each thing that only one instance may do.
+//! A small shop that runs its migrations, seeds its stock, sells items and sends a report. It prints each action that
+//! only one instance may perform, so that a test with several instances can detect duplicates.
 
 mod db;
 

@@ -1,4 +1,4 @@
-//! `async-bb8-diesel`: a section is one `run`, on a thread that may block.
+//! Tests a section with `async-bb8-diesel`. The whole section goes into one call of `run`, whose closure may block.
 
 use async_bb8_diesel::{AsyncConnection, ConnectionManager};
 use diesel::MysqlConnection;

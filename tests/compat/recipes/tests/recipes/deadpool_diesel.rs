@@ -1,4 +1,4 @@
-//! `deadpool-diesel`: a section is one `interact`, on a thread that may block.
+//! Tests sections with `deadpool-diesel`. A whole section goes into one call of `interact`, whose closure may block.
 
 use std::{sync::mpsc::channel, time::Duration};
 

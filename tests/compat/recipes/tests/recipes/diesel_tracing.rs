@@ -1,4 +1,4 @@
-//! `diesel-tracing`: its connection is one like any other.
+//! Tests that the connection type of `diesel-tracing` works like any other MySQL connection.
 
 use std::sync::mpsc;
 

@@ -1,5 +1,6 @@
-//! Sections in the pools and connections of other crates, on a real server: `TEST_SERVER=mariadb` (the default) or
-//! `TEST_SERVER=mysql`.
+//! Tests sections with the pools and connections of other crates.
+//!
+//! Select the server with `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
 
 mod async_bb8_diesel;
 #[path = "../../../../bounds.rs"]

@@ -1,4 +1,5 @@
-//! `MultiConnection`: its variants are of several databases, so the one with named locks is taken out of it first.
+//! Tests a section with Diesel's `MultiConnection`. Its variants can belong to different databases, so the application
+//! first extracts the MySQL connection.
 
 use diesel::{Connection, MultiConnection, MysqlConnection};
 use diesel_named_lock::{NamedLockError, NamedLockExt};

@@ -1,4 +1,4 @@
-//! `rocket_sync_db_pools`: a section is one `run`, on a thread that may block.
+//! Tests a section with `rocket_sync_db_pools`. The whole section goes into one call of `run`, whose closure may block.
 
 use diesel::MysqlConnection;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -11,7 +11,7 @@ struct Shop(MysqlConnection);
 
 #[tokio::test]
 async fn rocket_runs_a_section_in_run() {
-    // By default, it gives up a connection after 5 seconds, which a busy machine may need.
+    // Rocket's default timeout for getting a connection is 5 seconds, which may be too short on a busy machine.
     let timeout = Value::from(60);
     let database = map! { "url" => Value::from(server().url()), "pool_size" => Value::from(1), "timeout" => timeout };
     let figment = rocket::Config::figment().merge(("databases", map! { "shop" => database }));
