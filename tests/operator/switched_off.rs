@@ -51,7 +51,7 @@ fn a_server_without_performance_schema_returns_list_unavailable_with_a_remedy() 
     assert!(error.to_string().contains(remedy), "{error}");
 }
 
-/// The documentation of `named_locks` describes this difference.
+/// The documentation of `named_locks` warns about this limitation of the Performance Schema.
 #[test]
 fn a_lock_acquired_before_listing_was_enabled_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
     if lacks_plugin() {
