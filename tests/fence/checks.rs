@@ -16,7 +16,7 @@ use crate::fixture::*;
 
 /// A check in a transaction of its own.
 fn check(conn: &mut DbConnection, name: &str, token: u64) -> Result<(), FenceError> {
-    conn.transaction(|conn| fence::check(conn, name, fencing(token)))
+    conn.transaction(|conn| fence::check(conn, name, fencing_token(token)))
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn the_newest_token_passes_and_an_older_one_is_stale() {
 }
 
 #[test]
-fn a_token_that_was_never_given_out_is_refused() {
+fn a_token_that_was_never_issued_is_refused() {
     let (database, name) = (database_with_fences(), fresh("unknown"));
     let mut conn = database.connect();
     let refused = |conn: &mut _| match check(conn, &name, 7) {
@@ -49,7 +49,7 @@ fn a_token_that_was_never_given_out_is_refused() {
     };
     assert_eq!(refused(&mut conn), None);
     token(&mut conn, &name);
-    assert_eq!(refused(&mut conn), Some(fencing(1)));
+    assert_eq!(refused(&mut conn), Some(fencing_token(1)));
 }
 
 #[test]
@@ -58,12 +58,12 @@ fn a_check_outside_of_a_transaction_is_refused_before_any_io() {
     let own = id(&mut conn);
     kill(own);
     wait_until("the session to end", || !is_alive(own));
-    let outcome = fence::check(&mut conn, &name, fencing(1));
+    let outcome = fence::check(&mut conn, &name, fencing_token(1));
     assert!(matches!(outcome, Err(FenceError::NoTransaction { .. })), "{outcome:?}");
 }
 
 #[test]
-fn a_writer_that_comes_too_late_writes_nothing() {
+fn a_writer_with_a_stale_token_writes_nothing() {
     let (database, name) = (database_with_fences(), fresh("late"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
     holder.batch_execute("CREATE TABLE reports (id INT)").unwrap();
@@ -83,14 +83,14 @@ fn a_writer_that_comes_too_late_writes_nothing() {
 }
 
 #[test]
-fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
+fn no_newer_token_is_issued_between_a_check_and_its_commit() {
     let (database, name) = (database_with_fences(), fresh("between"));
     let (mut next, mut writer) = (database.connect(), database.connect());
     next.batch_execute("CREATE TABLE reports (id INT)").unwrap();
     let (token, next_id) = (token(&mut next, &name), id(&mut next));
     thread::scope(|scope| {
         let written: Result<_, FenceError> = writer.transaction(|writer| {
-            fence::check(writer, &name, fencing(token))?;
+            fence::check(writer, &name, fencing_token(token))?;
             let seen = scope.spawn(|| {
                 next.with_fenced_lock(&name, SOON, |next, newer| {
                     Ok::<_, FenceError>((newer.get(), number(next, "SELECT COUNT(*) AS number FROM reports")))
@@ -106,17 +106,17 @@ fn between_a_check_and_the_commit_no_newer_token_is_given_out() {
 }
 
 #[test]
-fn two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting() {
+fn checks_in_opposite_orders_fail_one_transaction_with_a_deadlock_error() {
     let (database, a, b) = (database_with_fences(), fresh("a"), fresh("b"));
     tokens(&mut database.connect(), &[&a, &b]);
     let both = Barrier::new(2);
     let check_both = |first: &str, second: &str| -> Result<(), FenceError> {
         database.connect().transaction(|conn| {
-            let checked = fence::check(conn, first, fencing(1));
+            let checked = fence::check(conn, first, fencing_token(1));
             // An early return would leave the other thread at the barrier.
             both.wait();
             checked?;
-            fence::check(conn, second, fencing(1))
+            fence::check(conn, second, fencing_token(1))
         })
     };
     let outcomes = thread::scope(|scope| {
@@ -134,7 +134,7 @@ fn two_checks_in_opposite_orders_end_in_an_error_and_not_in_waiting() {
 
 /// Also if rows are new, and if there are none yet, so that gaps are locked.
 #[test]
-fn sections_and_checks_side_by_side_never_end_in_a_deadlock() {
+fn concurrent_sections_and_checks_do_not_deadlock() {
     const ROUNDS: u32 = 60;
     let (database, name) = (database_with_fences(), fresh("side"));
     database.connect().batch_execute("CREATE TABLE counter (n INT); INSERT INTO counter VALUES (0)").unwrap();
@@ -171,7 +171,7 @@ fn a_check_works_within_a_test_transaction() {
 fn a_check_that_passes_prepares_and_executes_one_statement() {
     let (database, name) = (database_with_fences(), fresh("cost"));
     let mut conn = database.connect();
-    let token = fencing(token(&mut conn, &name));
+    let token = fencing_token(token(&mut conn, &name));
     begin(&mut conn).unwrap();
     assert_eq!(round_trips_of(&mut conn, |conn| fence::check(conn, &name, token).unwrap()), (1, 1));
 }

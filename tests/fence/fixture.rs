@@ -50,6 +50,6 @@ pub fn tokens(conn: &mut DbConnection, names: &[&str]) -> Vec<u64> {
     names.iter().map(|name| token(conn, name)).collect()
 }
 
-pub fn fencing(number: u64) -> FencingToken {
+pub fn fencing_token(number: u64) -> FencingToken {
     FencingToken::from(number)
 }

@@ -16,7 +16,7 @@ const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_
 
 /// A token that is spent twice leaves a gap. Tokens still go up.
 #[test]
-fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
+fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
     let (database, name) = (database_with_fences(), fresh("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
@@ -36,7 +36,7 @@ fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
 }
 
 #[test]
-fn a_table_whose_statements_are_interrupted_beyond_the_bound_is_not_reported_as_missing() {
+fn the_table_is_not_reported_as_missing_if_every_attempt_is_interrupted() {
     let (database, name) = (database_with_fences(), fresh("interrupted_on"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
@@ -61,7 +61,7 @@ fn a_check_whose_statement_is_killed_is_repeated() {
             kill_query(own);
             other.batch_execute("ROLLBACK").unwrap();
         });
-        writer.transaction(|writer| fence::check(writer, &name, fencing(token)))
+        writer.transaction(|writer| fence::check(writer, &name, fencing_token(token)))
     });
     outcome.unwrap();
 }
@@ -72,14 +72,14 @@ fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
     let (database, name) = (database_with_fences(), fresh("silent_check"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
-    let token = fencing(token(&mut conn, &name));
+    let token = fencing_token(token(&mut conn, &name));
     proxy.interrupt_silently(2, "UPDATE named_lock_fences");
     conn.transaction(|conn| fence::check(conn, &name, token)).unwrap();
     assert_eq!(number(&mut conn, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences"), Some(1));
 }
 
 /// Does something again and again while its session's statements are killed. Returns how often it was done.
-fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
+fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
     let mut conn = database.connect();
     let interruptions = Interruptions::on(&mut conn);
     let own = AtomicU64::new(id(&mut conn));
@@ -105,12 +105,12 @@ fn under_a_rain_of_kill_query(database: &Database, mut attempt: impl FnMut(&mut 
 
 /// Otherwise, the nodes of a cluster would see no conflict with the next token.
 #[test]
-fn under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row() {
+fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
     let (database, name) = (database_with_fences(), fresh("rain"));
     let mut observer = database.connect();
-    let token = fencing(token(&mut observer, &name));
+    let token = fencing_token(token(&mut observer, &name));
     let mut checks = || number(&mut observer, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences");
-    let passed = under_a_rain_of_kill_query(&database, |writer| {
+    let passed = repeat_under_kill_query(&database, |writer| {
         let before = checks();
         match writer.transaction(|writer| fence::check(writer, &name, token)) {
             Ok(()) => {
@@ -126,10 +126,10 @@ fn under_a_rain_of_kill_query_every_check_that_passed_has_changed_the_row() {
 }
 
 #[test]
-fn under_a_rain_of_kill_query_each_token_is_newer_than_the_last() {
+fn under_repeated_kill_query_each_token_is_newer_than_the_last() {
     let (database, name) = (database_with_fences(), fresh("tokens_in_the_rain"));
     let mut last = 0;
-    let given_out = under_a_rain_of_kill_query(&database, |conn| {
+    let issued = repeat_under_kill_query(&database, |conn| {
         let token: Result<u64, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| Ok(token.get()));
         token.is_ok_and(|token| {
             assert!(token > last, "{token} after {last}");
@@ -137,5 +137,5 @@ fn under_a_rain_of_kill_query_each_token_is_newer_than_the_last() {
             true
         })
     });
-    assert!(given_out > 0);
+    assert!(issued > 0);
 }

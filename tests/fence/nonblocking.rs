@@ -34,7 +34,7 @@ async fn token<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<F
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_go_up_in_async_and_in_blocking_sections_alike() {
+async fn async_and_blocking_sections_share_one_sequence_of_tokens() {
     use diesel_named_lock::{NamedLockExt, fence};
 
     let (database, name) = (database_with_fences(), fresh("alike"));
@@ -48,7 +48,7 @@ async fn tokens_go_up_in_async_and_in_blocking_sections_alike() {
 }
 
 #[tokio::test]
-async fn there_is_no_token_without_the_lock_its_table_or_a_name_nor_in_a_transaction() {
+async fn next_token_requires_the_lock_the_table_a_valid_name_and_no_open_transaction() {
     let (database, name) = (database_with_fences(), fresh("refused"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let not_held = fence::next_token(&mut conn, &*name).await;
@@ -90,7 +90,7 @@ async fn a_check_accepts_the_newest_token_only() {
 }
 
 #[tokio::test]
-async fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
+async fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
     let (database, name) = (database_with_fences(), fresh("interrupted"));
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
@@ -107,7 +107,7 @@ async fn a_token_is_given_out_however_often_a_statement_is_interrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_at_any_await_no_token_is_given_out_twice() {
+async fn dropping_next_token_at_any_await_never_issues_a_token_twice() {
     let (database, name) = (database_with_fences(), fresh("dropped"));
     let (mut last, mut dropped) = (FencingToken::from(0), 0);
     for polls in 1.. {
@@ -136,7 +136,7 @@ async fn dropped_at_any_await_no_token_is_given_out_twice() {
 
 // Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_whose_token_or_check_is_dropped_is_marked_broken() {
+async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
     let (database, name) = (database_with_fences(), fresh("marked"));
     let mut conns = [connect_slowly_to(&database.tcp_url()).await, connect_slowly_to(&database.tcp_url()).await];
     assert!(polled(1, fence::next_token(&mut conns[0], &*name)).await.is_none());
@@ -151,7 +151,7 @@ async fn a_connection_whose_token_or_check_is_dropped_is_marked_broken() {
 
 /// The application drops a query of its own, and continues. The next responses are those to earlier queries.
 #[tokio::test]
-async fn on_a_connection_that_is_out_of_step_there_is_no_token() {
+async fn next_token_fails_after_the_application_has_cancelled_a_query() {
     let (database, name) = (database_with_fences(), fresh("out_of_step"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     token(&mut conn, &name).await.unwrap();
@@ -170,7 +170,7 @@ async fn on_a_connection_that_is_out_of_step_there_is_no_token() {
 /// query.
 // Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_check_gets_no_response_from_an_earlier_query() {
+async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
     let (database, name) = (database_with_fences(), fresh("earlier"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     let (old, new) = (token(&mut conn, &name).await.unwrap(), token(&mut conn, &name).await.unwrap());

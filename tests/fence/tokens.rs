@@ -13,7 +13,7 @@ use testkit::{backend::DbConnection, world::*};
 use crate::fixture::*;
 
 #[test]
-fn tokens_begin_at_one_and_go_up_by_every_section() {
+fn tokens_start_at_one_and_increase_by_one_with_each_section() {
     let (database, name) = (database_with_fences(), fresh("stock"));
     let pool = database.pool_of_one();
     assert_eq!(tokens(&mut pool.get().unwrap(), &[&name, &name, &name]), [1, 2, 3]);
@@ -55,7 +55,7 @@ fn the_token_is_committed_before_the_work_begins() {
 }
 
 #[test]
-fn a_token_is_spent_whatever_becomes_of_the_work() {
+fn a_token_is_not_reused_after_an_error_a_rollback_or_a_panic() {
     let (database, name) = (database_with_fences(), fresh("spent"));
     let mut conn = database.connect();
     let failed: Result<(), FenceError> =
@@ -75,7 +75,7 @@ fn a_token_is_spent_whatever_becomes_of_the_work() {
 }
 
 #[test]
-fn a_section_whose_session_was_killed_is_lost_and_its_token_spent() {
+fn a_section_whose_session_was_killed_is_lost_and_its_token_is_not_reused() {
     let (database, name) = (database_with_fences(), fresh("killed"));
     let pool = database.pool_of_one();
     let mut conn = pool.get().unwrap();
@@ -92,7 +92,7 @@ fn a_section_whose_session_was_killed_is_lost_and_its_token_spent() {
 }
 
 #[test]
-fn a_section_that_does_not_get_the_lock_spends_no_token() {
+fn a_section_that_does_not_get_the_lock_uses_no_token() {
     let (database, name) = (database_with_fences(), fresh("busy"));
     let elsewhere = hold_elsewhere(&name);
     let mut conn = database.connect();

@@ -8,7 +8,7 @@ use testkit::{backend::DbConnection, world::*};
 
 use crate::fixture::*;
 
-const BEGUN: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
+const TRANSACTION_STARTS: [&str; 3] = ["SET autocommit = 0", "BEGIN", "SET completion_type = 'CHAIN', autocommit = 0"];
 
 #[test]
 fn tokens_go_up_in_sessions_without_autocommit() {
@@ -30,9 +30,9 @@ fn tokens_go_up_on_a_server_without_autocommit() {
 }
 
 #[test]
-fn a_token_is_committed_before_the_work_also_if_raw_sql_has_begun_a_transaction() {
+fn a_token_is_committed_before_the_work_even_if_raw_sql_has_begun_a_transaction() {
     let database = database_with_fences();
-    for begun in BEGUN {
+    for begun in TRANSACTION_STARTS {
         let (mut conn, name) = (database.connect(), fresh("begun"));
         conn.batch_execute(begun).unwrap();
         let outcome: Result<_, FenceError> = conn.with_fenced_lock(&name, SOON, |_, token| {
@@ -44,9 +44,9 @@ fn a_token_is_committed_before_the_work_also_if_raw_sql_has_begun_a_transaction(
 }
 
 #[test]
-fn a_token_is_spent_if_raw_sql_rolls_back_in_the_work() {
+fn a_token_is_not_reused_after_a_raw_rollback_in_the_section() {
     let database = database_with_fences();
-    for begun in BEGUN {
+    for begun in TRANSACTION_STARTS {
         let (mut conn, name) = (database.connect(), fresh("rolled_back"));
         conn.batch_execute(begun).unwrap();
         let outcome: Result<(), FenceError> =
@@ -58,7 +58,7 @@ fn a_token_is_spent_if_raw_sql_rolls_back_in_the_work() {
 }
 
 #[test]
-fn tokens_are_given_out_and_checked_whatever_the_session_is_set_to() {
+fn session_settings_do_not_affect_issuing_or_checking_tokens() {
     let database = database_with_fences();
     let settings = [
         "SET sql_mode = 'ANSI'",
@@ -79,18 +79,18 @@ fn tokens_are_given_out_and_checked_whatever_the_session_is_set_to() {
             // One that has a snapshot from before the token.
             let mut writer = database.connect();
             writer.batch_execute(setting).unwrap();
-            writer.transaction(|writer| fence::check(writer, &name, fencing(expected))).expect(setting);
+            writer.transaction(|writer| fence::check(writer, &name, fencing_token(expected))).expect(setting);
         }
     }
     // The server leaves out the row: only if the crate sets no limit.
     let (mut conn, name) = (database.connect(), fresh("no_rows"));
     assert_eq!(token(&mut conn, &name), 1);
     conn.batch_execute("SET sql_select_limit = 0").unwrap();
-    conn.transaction(|conn| fence::check(conn, &name, fencing(1))).unwrap();
+    conn.transaction(|conn| fence::check(conn, &name, fencing_token(1))).unwrap();
 }
 
 #[test]
-fn without_a_database_the_error_is_that_of_a_missing_table() {
+fn without_a_database_the_error_is_no_table() {
     let mut conn = DbConnection::establish(&server().url().replacen("/test", "", 1)).unwrap();
     let outcome: Result<(), FenceError> =
         conn.with_fenced_lock(fresh("nowhere"), SOON, |_, _| unreachable!("no table"));

@@ -10,7 +10,7 @@ use diesel_named_lock::{
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::{cost::counted, database::*};
+use crate::{cost::count_round_trips, database::*};
 
 fn bad_jobs() -> Vec<SingletonJob> {
     let job = job("bad");
@@ -81,7 +81,7 @@ fn invalid_periods_retries_and_combinations_are_refused_before_any_io() {
     ] {
         let error = bad.check().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
-        assert_eq!(counted(&mut conn, |conn| assert_eq!(run(&bad, conn).unwrap_err().to_string(), error)), 0);
+        assert_eq!(count_round_trips(&mut conn, |conn| assert_eq!(run(&bad, conn).unwrap_err().to_string(), error)), 0);
     }
 }
 
@@ -110,7 +110,7 @@ fn the_longest_interval_is_accepted() {
 }
 
 #[test]
-fn the_names_of_jobs_are_those_of_locks() {
+fn an_invalid_lock_name_is_an_invalid_job_name() {
     for bad in ["", &"x".repeat(65), "job🔒", "nul\0"] {
         let refused = SingletonJob::new(bad);
         assert!(matches!(refused, Err(JobError::Lock(NamedLockError::InvalidName(_)))), "{bad:?}: {refused:?}");
@@ -118,7 +118,7 @@ fn the_names_of_jobs_are_those_of_locks() {
 }
 
 #[test]
-fn without_its_table_a_job_says_which_migration_to_run_and_has_not_run() {
+fn without_the_ledger_the_job_does_not_run_and_the_error_names_the_migration() {
     let database = database();
     let (mut conn, job) = (database.connect(), job("no_table").at_most_every(HOUR));
     for _ in 0..2 {
@@ -132,11 +132,11 @@ fn without_its_table_a_job_says_which_migration_to_run_and_has_not_run() {
 }
 
 #[test]
-fn without_a_database_or_the_right_to_read_the_ledger_there_is_none() {
+fn without_a_database_or_the_select_privilege_the_error_is_no_ledger() {
     let database = database_with_ledger();
-    let mut few = database.connect_with_grants(&["INSERT ON *"]);
-    let mut none = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
-    for conn in [&mut few, &mut none] {
+    let mut insert_only = database.connect_with_grants(&["INSERT ON *"]);
+    let mut without_database = DbConnection::establish(&server().url().replacen("/test", "", 1)).expect("a connection");
+    for conn in [&mut insert_only, &mut without_database] {
         let job = job("unreadable").at_most_every(HOUR);
         assert!(matches!(run(&job, conn), Err(JobError::NoLedger { .. })));
         assert!(matches!(run(&job.clone().per_database(), conn), Err(JobError::NoLedger { .. })));
@@ -166,7 +166,7 @@ fn a_ledger_that_can_not_be_read_for_another_reason_is_not_reported_as_missing()
 }
 
 #[test]
-fn a_start_that_can_not_be_recorded_means_that_the_job_has_not_run() {
+fn the_closure_does_not_run_if_the_start_cannot_be_recorded() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     diesel::sql_query("SET SESSION TRANSACTION READ ONLY").execute(&mut conn).unwrap();
@@ -183,10 +183,10 @@ fn a_job_inside_a_transaction_is_refused() {
 }
 
 #[test]
-fn errors_of_jobs_travel_inside_diesels_and_come_out_as_they_were() {
+fn a_job_error_survives_conversion_to_a_diesel_error_and_back() {
     let refused: QueryResult<_> = job("travels").once_for("").run(&mut connect(), |_| Ok(()));
     assert!(matches!(JobError::from(refused.unwrap_err()), JobError::InvalidKey { .. }));
     let lock = JobError::from(NamedLockError::from(InvalidName::Empty));
-    let through = JobError::from(diesel::result::Error::from(lock));
-    assert!(matches!(through, JobError::Lock(NamedLockError::InvalidName(InvalidName::Empty))), "{through:?}");
+    let converted = JobError::from(diesel::result::Error::from(lock));
+    assert!(matches!(converted, JobError::Lock(NamedLockError::InvalidName(InvalidName::Empty))), "{converted:?}");
 }

@@ -27,7 +27,7 @@ fn after_the_clock_is_set_back_a_whole_interval_must_pass() {
 }
 
 #[test]
-fn after_a_clock_was_set_back_and_put_right_the_interval_is_that_of_the_run() {
+fn after_the_clock_is_set_back_and_corrected_the_interval_counts_from_the_last_start() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("right").at_most_every(HOUR));
     let start = set_clock(&mut conn, HOUR * 10);
@@ -57,7 +57,7 @@ fn a_clock_that_was_years_ahead_delays_the_job_by_no_more_than_an_interval() {
 }
 
 #[test]
-fn after_the_clock_is_set_back_an_abandoned_run_is_due_after_the_whole_time() {
+fn after_the_clock_is_set_back_an_abandoned_run_waits_for_the_whole_retry_delay() {
     let database = database_with_ledger();
     let job = job("back_abandoned").once_for(1).retry_abandoned_after(HOUR);
     abandon(&job, &database);
@@ -73,7 +73,7 @@ fn after_the_clock_is_set_back_an_abandoned_run_is_due_after_the_whole_time() {
 }
 
 #[test]
-fn a_clock_set_back_during_a_run_does_not_make_it_due() {
+fn setting_the_clock_back_during_a_run_does_not_make_the_job_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("back_inside").at_most_every(HOUR));
     set_clock(&mut conn, HOUR * 10);
@@ -103,7 +103,7 @@ fn the_time_zone_of_a_session_does_not_matter() {
 }
 
 #[test]
-fn times_are_the_servers_of_now() {
+fn the_recorded_start_is_the_current_server_time() {
     let database = database_with_ledger();
     let job = job("now").at_most_every(HOUR);
     assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);

@@ -24,7 +24,7 @@ fn round_trips(conn: &mut DbConnection) -> u64 {
 }
 
 /// How many round trips `work` takes, without those of the counting.
-pub fn counted(conn: &mut DbConnection, work: impl FnOnce(&mut DbConnection)) -> u64 {
+pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConnection)) -> u64 {
     let first = round_trips(conn);
     let second = round_trips(conn);
     work(conn);
@@ -33,24 +33,25 @@ pub fn counted(conn: &mut DbConnection, work: impl FnOnce(&mut DbConnection)) ->
 
 /// The very first one does not know yet that its session commits each statement by itself.
 #[test]
-fn a_run_takes_thirteen_round_trips_the_very_first_three_more_and_one_that_is_not_due_three() {
+fn a_run_takes_13_round_trips_a_first_run_16_and_a_skipped_run_3() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let often = |job: SingletonJob| job.at_most_every(Duration::from_micros(1));
     for warm in [often(job("warm")), job("warm").once_for(1)] {
         assert_eq!(run(&warm, &mut conn).unwrap(), RAN);
     }
-    let mut ran = |job: &SingletonJob| counted(&mut conn, |conn| assert_eq!(run(job, conn).unwrap(), RAN));
+    let mut cost_of_run =
+        |job: &SingletonJob| count_round_trips(&mut conn, |conn| assert_eq!(run(job, conn).unwrap(), RAN));
     let (hourly, keyed, both) = (job("cost"), job("cost"), job("cost"));
     let first = [often(hourly.clone()), keyed.clone().once_for(1), often(both.clone()).once_for(1)];
-    assert_eq!(first.each_ref().map(&mut ran), [16; 3]);
+    assert_eq!(first.each_ref().map(&mut cost_of_run), [16; 3]);
     let next = [often(hourly.clone()), keyed.clone().once_for(2), often(both.clone()).once_for(2)];
-    assert_eq!(next.each_ref().map(&mut ran), [13; 3]);
+    assert_eq!(next.each_ref().map(&mut cost_of_run), [13; 3]);
     for done in [hourly.at_most_every(HOUR), keyed.once_for(1), both.at_most_every(HOUR).once_for(3)] {
-        let not_due = counted(&mut conn, |conn| {
+        let not_due = count_round_trips(&mut conn, |conn| {
             assert!(matches!(run(&done, conn).unwrap(), JobOutcome::NotDue { .. }));
         });
-        let status = counted(&mut conn, |conn| drop(done.status(conn).unwrap()));
+        let status = count_round_trips(&mut conn, |conn| drop(done.status(conn).unwrap()));
         assert_eq!((not_due, status), (3, 2), "{done:?}");
     }
 }
@@ -59,29 +60,30 @@ fn a_run_takes_thirteen_round_trips_the_very_first_three_more_and_one_that_is_no
 fn a_job_without_a_ledger_takes_two_round_trips() {
     let (mut conn, job) = (connect(), job("cost_plain"));
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
-    assert_eq!(counted(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), RAN)), 2);
+    assert_eq!(count_round_trips(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), RAN)), 2);
 }
 
 #[test]
-fn an_error_without_a_failed_statement_costs_the_next_run_nothing() {
+fn a_closure_error_without_a_failed_statement_adds_no_round_trips_to_the_next_run() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for job in [job("cost_error_plain"), job("cost_error").at_most_every(Duration::from_micros(1))] {
         let succeed = |conn: &mut DbConnection| assert_eq!(run(&job, conn).unwrap(), RAN);
         succeed(&mut conn);
         succeed(&mut conn);
-        let before = counted(&mut conn, succeed);
+        let before = count_round_trips(&mut conn, succeed);
         assert_eq!(job.run(&mut conn, |_| Err::<(), _>(diesel::NotFound)), Err(diesel::NotFound));
-        assert_eq!(counted(&mut conn, succeed), before);
+        assert_eq!(count_round_trips(&mut conn, succeed), before);
     }
 }
 
 #[test]
-fn the_status_of_a_run_that_has_not_ended_takes_three_round_trips_and_six_if_it_never_will() {
+fn status_takes_three_round_trips_for_a_running_job_and_six_for_an_abandoned_one() {
     let (database, job) = (database_with_ledger(), job("cost_status").at_most_every(HOUR));
     let mut conn = database.connect();
     let mut status = |state| {
-        let took = |conn: &mut _| counted(conn, |conn| assert_eq!(job.status(conn).unwrap().unwrap().state, state));
+        let took =
+            |conn: &mut _| count_round_trips(conn, |conn| assert_eq!(job.status(conn).unwrap().unwrap().state, state));
         (took(&mut conn), took(&mut conn)).1
     };
     abandon(&job, &database);
@@ -94,6 +96,7 @@ fn the_status_of_a_run_that_has_not_ended_takes_three_round_trips_and_six_if_it_
 fn a_lock_per_key_adds_five_round_trips_to_a_run_and_none_if_it_is_not_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("cost_keys").lock_per_key());
-    let costs = [1, 2, 2].map(|key| counted(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
+    let costs =
+        [1, 2, 2].map(|key| count_round_trips(&mut conn, |conn| drop(run(&job.clone().once_for(key), conn).unwrap())));
     assert_eq!(costs[1..], [18, 3]);
 }

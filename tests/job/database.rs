@@ -58,7 +58,7 @@ pub fn run(job: &SingletonJob, conn: &mut DbConnection) -> Result<JobOutcome<()>
 
 /// Runs a job that must be due, and returns what its closure was told.
 #[track_caller]
-pub fn ran(job: &SingletonJob, conn: &mut DbConnection) -> JobRun {
+pub fn assert_runs(job: &SingletonJob, conn: &mut DbConnection) -> JobRun {
     match job.run_with(conn, |_, run| Ok::<_, JobError>(run)) {
         Ok(JobOutcome::Ran(run)) => run,
         other => panic!("{other:?}"),
@@ -67,7 +67,7 @@ pub fn ran(job: &SingletonJob, conn: &mut DbConnection) -> JobRun {
 
 /// Calls `meanwhile` during a successful run on a new connection.
 #[track_caller]
-pub fn during(job: &SingletonJob, database: &Database, meanwhile: impl FnOnce()) {
+pub fn during_run(job: &SingletonJob, database: &Database, meanwhile: impl FnOnce()) {
     let outcome = job.run(&mut database.connect(), |_| {
         meanwhile();
         Ok::<_, JobError>(())
@@ -76,7 +76,7 @@ pub fn during(job: &SingletonJob, database: &Database, meanwhile: impl FnOnce())
 }
 
 /// Runs the job with work that fails.
-pub fn fail(job: &SingletonJob, conn: &mut DbConnection) {
+pub fn run_and_fail(job: &SingletonJob, conn: &mut DbConnection) {
     let failed = job.run(conn, |_| Err::<(), _>(JobError::from(diesel::result::Error::NotFound)));
     assert!(failed.is_err(), "{failed:?}");
 }

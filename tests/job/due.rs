@@ -11,7 +11,7 @@ use crate::database::*;
 const MICROSECOND: Duration = Duration::from_micros(1);
 
 #[test]
-fn a_job_that_never_ran_runs_and_gives_the_value_of_its_work() {
+fn a_job_that_never_ran_is_due_and_returns_the_closures_value() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let outcome = job("first").at_most_every(HOUR).run(&mut conn, |conn| Ok::<_, JobError>(id(conn)));
@@ -44,7 +44,7 @@ fn the_interval_counts_from_start_to_start() {
 }
 
 #[test]
-fn a_key_has_one_run_and_another_key_its_own() {
+fn each_key_runs_only_once() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("keys"));
     assert_eq!(run(&job.clone().once_for("2026-11-24"), &mut conn).unwrap(), RAN);
@@ -54,7 +54,7 @@ fn a_key_has_one_run_and_another_key_its_own() {
 }
 
 #[test]
-fn with_an_interval_and_a_key_both_must_allow_it() {
+fn a_job_with_an_interval_and_a_key_runs_only_if_both_are_due() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("both").at_most_every(HOUR));
     let start = set_clock(&mut conn, Duration::ZERO);
@@ -69,19 +69,19 @@ fn with_an_interval_and_a_key_both_must_allow_it() {
 fn a_failed_run_is_due_again_at_once() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("fails").at_most_every(HOUR).once_for(1));
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
 }
 
 #[test]
-fn a_failed_run_keeps_its_slot_if_so_configured() {
+fn with_no_retry_after_failure_a_failed_run_uses_up_its_interval_or_key() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("keeps").no_retry_after_failure());
     let start = set_clock(&mut conn, Duration::ZERO);
     let (hourly, once) = (job.clone().at_most_every(HOUR), job.once_for(1));
-    fail(&hourly, &mut conn);
+    run_and_fail(&hourly, &mut conn);
     assert_eq!(run(&hourly, &mut conn).unwrap(), not_before(start + HOUR));
-    fail(&once, &mut conn);
+    run_and_fail(&once, &mut conn);
     assert_eq!(run(&once, &mut conn).unwrap(), NEVER_AGAIN);
 }
 
@@ -108,7 +108,7 @@ fn an_abandoned_run_is_due_again_after_the_configured_time() {
 }
 
 #[test]
-fn a_job_that_runs_elsewhere_is_busy_and_says_where() {
+fn a_job_that_runs_elsewhere_is_busy_and_reports_the_holder() {
     let database = database_with_ledger();
     let (mut here, mut there) = (database.connect(), database.connect());
     let job = job("busy").at_most_every(HOUR);
@@ -120,7 +120,7 @@ fn a_job_that_runs_elsewhere_is_busy_and_says_where() {
 
 /// Their rows are new, and lie next to each other.
 #[test]
-fn jobs_of_different_names_are_in_no_way_of_each_other() {
+fn jobs_with_different_names_run_concurrently_without_conflicts() {
     let database = database_with_ledger();
     let jobs: Vec<_> = (0..8).map(|_| job("neighbours").at_most_every(MICROSECOND)).collect();
     std::thread::scope(|scope| {

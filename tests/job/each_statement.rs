@@ -36,19 +36,19 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
 }
 
 #[test]
-fn maintenance_that_is_ok_is_committed() {
+fn maintenance_that_returns_ok_is_committed() {
     let database = database_with_ledger();
     let mut observer = database.connect();
     for removes in [false, true] {
         for refusal in refusals(&database.tcp_url()) {
             let (job, mut conn) = (job("each").once_for("key"), refusal.connect());
-            ran(&job, &mut observer);
+            assert_runs(&job, &mut observer);
             let result = match removes {
                 true => job.remove_keys_older_than(&mut conn, Duration::ZERO).map(|removed| assert_eq!(removed, 1)),
                 false => job.make_due(&mut conn),
             };
             if result.is_ok() {
-                ran(&job, &mut observer);
+                assert_runs(&job, &mut observer);
             }
         }
     }

@@ -38,7 +38,7 @@ enum AppError {
 }
 
 #[test]
-fn the_works_error_comes_back_unchanged_and_its_text_is_recorded() {
+fn the_closures_error_is_returned_unchanged_and_its_text_is_recorded() {
     let database = database_with_ledger();
     let job = job("error").at_most_every(HOUR);
     let outcome = job.run(&mut database.connect(), |_| Err::<(), _>(AppError::NoPaper(2)));
@@ -47,7 +47,7 @@ fn the_works_error_comes_back_unchanged_and_its_text_is_recorded() {
 }
 
 #[test]
-fn errors_of_the_box_and_of_diesel_can_be_the_works() {
+fn the_closure_can_return_a_boxed_error_or_a_diesel_error() {
     let database = database_with_ledger();
     let job = job("error_types").at_most_every(HOUR);
     let boxed = job.run(&mut database.connect(), |_| Err::<(), Box<dyn std::error::Error>>("plain text".into()));
@@ -58,7 +58,7 @@ fn errors_of_the_box_and_of_diesel_can_be_the_works() {
 }
 
 #[test]
-fn an_error_text_is_cut_between_characters_to_what_the_ledger_keeps() {
+fn a_long_error_text_is_recorded_up_to_1000_characters_and_returned_in_full() {
     let database = database_with_ledger();
     let job = job("long_error").at_most_every(HOUR);
     let mut conn = database.connect();
@@ -70,7 +70,7 @@ fn an_error_text_is_cut_between_characters_to_what_the_ledger_keeps() {
 }
 
 #[test]
-fn a_panic_is_recorded_as_a_failure_and_goes_on() {
+fn a_panic_is_recorded_as_a_failure_and_propagates() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("panic").at_most_every(HOUR));
     let panic = catch_unwind(AssertUnwindSafe(|| {
@@ -123,7 +123,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_end_is_recorded() {
 }
 
 #[test]
-fn inside_a_test_transaction_a_job_runs_and_leaves_nothing() {
+fn inside_a_test_transaction_a_job_runs_and_commits_nothing() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("test_transaction").at_most_every(HOUR));
     conn.begin_test_transaction().unwrap();
@@ -133,7 +133,7 @@ fn inside_a_test_transaction_a_job_runs_and_leaves_nothing() {
 }
 
 #[test]
-fn a_run_whose_end_can_not_be_recorded_is_an_error_that_says_that_it_succeeded() {
+fn a_success_that_cannot_be_recorded_returns_not_recorded() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("unrecorded").at_most_every(HOUR));
     let outcome = job.run(&mut conn, |conn| {
@@ -152,7 +152,7 @@ fn a_run_whose_end_can_not_be_recorded_is_an_error_that_says_that_it_succeeded()
 }
 
 #[test]
-fn the_works_error_wins_over_one_of_the_ledger() {
+fn the_closures_error_takes_precedence_over_a_ledger_error() {
     let database = database_with_ledger();
     let job = job("wins").at_most_every(HOUR);
     let outcome = job.run(&mut database.connect(), |_| {
@@ -164,7 +164,7 @@ fn the_works_error_wins_over_one_of_the_ledger() {
 
 /// The ledger's row is locked, so that the statement lasts until it is killed.
 #[test]
-fn an_end_whose_statement_is_killed_is_recorded_all_the_same() {
+fn the_end_of_a_run_is_recorded_although_its_update_is_killed() {
     let database = database_with_ledger();
     let (mut conn, mut operator) = (database.connect(), database.connect());
     let (job, own) = (job("killed").at_most_every(HOUR), id(&mut conn));
@@ -185,14 +185,14 @@ fn an_end_whose_statement_is_killed_is_recorded_all_the_same() {
 
 /// An error whose text can't be told, in one way or the other.
 #[derive(Debug)]
-enum Untold {
+enum UnprintableError {
     Fails,
     Panics,
     Empty,
     Job(JobError),
 }
 
-impl std::fmt::Display for Untold {
+impl std::fmt::Display for UnprintableError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Fails => f.write_str("before").and(Err(std::fmt::Error)),
@@ -203,7 +203,7 @@ impl std::fmt::Display for Untold {
     }
 }
 
-impl From<JobError> for Untold {
+impl From<JobError> for UnprintableError {
     fn from(error: JobError) -> Self {
         Self::Job(error)
     }
@@ -211,9 +211,9 @@ impl From<JobError> for Untold {
 
 /// Otherwise the job would be due at once.
 #[test]
-fn an_error_that_can_not_tell_its_text_is_recorded_as_a_failure_and_comes_back() {
+fn an_error_that_cannot_be_formatted_is_recorded_as_a_failure_and_returned() {
     let database = database_with_ledger();
-    for error in [Untold::Fails, Untold::Panics, Untold::Empty] {
+    for error in [UnprintableError::Fails, UnprintableError::Panics, UnprintableError::Empty] {
         let (mut conn, job) = (database.connect(), job("untold").at_most_every(HOUR).no_retry_after_failure());
         let expected = format!("{error:?}");
         let outcome = job.run(&mut conn, |_| Err::<(), _>(error));
@@ -224,7 +224,7 @@ fn an_error_that_can_not_tell_its_text_is_recorded_as_a_failure_and_comes_back()
 }
 
 #[test]
-fn under_a_hook_of_the_application_the_next_run_can_execute_a_cached_statement_that_has_failed() {
+fn with_custom_instrumentation_the_next_run_can_execute_a_cached_statement_that_failed() {
     assert_no_hang(|| {
         let (mut conn, job) = (connect(), job("failed_statement"));
         conn.set_instrumentation(|_: InstrumentationEvent<'_>| {});

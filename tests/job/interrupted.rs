@@ -25,16 +25,16 @@ const TIMES: [u32; 3] = [1, 2, 9];
 const STATEMENTS: [&str; 4] =
     ["FROM named_lock_ledger", "INSERT INTO named_lock_ledger", "UPDATE named_lock_ledger", "COMMIT"];
 
-fn through_a_proxy(database: &Database) -> (InterruptingProxy, DbConnection) {
+fn connect_through_proxy(database: &Database) -> (InterruptingProxy, DbConnection) {
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let conn = DbConnection::establish(proxy.url()).expect("a connection");
     (proxy, conn)
 }
 
 #[test]
-fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
+fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
-    let (proxy, mut conn) = through_a_proxy(&database);
+    let (proxy, mut conn) = connect_through_proxy(&database);
     for (statement, times) in STATEMENTS.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
         let job = job("interrupted").at_most_every(HOUR).once_for(1);
         proxy.interrupt(times, statement);
@@ -49,12 +49,12 @@ fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
 }
 
 #[test]
-fn an_end_is_recorded_however_often_it_is_interrupted() {
+fn the_end_of_a_run_is_recorded_although_its_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
-    let (proxy, mut conn) = through_a_proxy(&database);
+    let (proxy, mut conn) = connect_through_proxy(&database);
     // Of a failure, also its `ROLLBACK` and the query whose row it is.
-    let of_failure = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
-    for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &of_failure)] {
+    let failure_statements = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
+    for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &failure_statements)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
             let job = job("interrupted_end").at_most_every(HOUR).no_retry_after_failure();
             let outcome = job.run(&mut conn, |_| {
@@ -76,11 +76,11 @@ fn an_end_is_recorded_however_often_it_is_interrupted() {
 /// Diesel sends no second `ROLLBACK`. What the work wrote is undone before its end is recorded, and so is what it wrote
 /// afterwards.
 #[test]
-fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_failure() {
+fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
     let database = database_with_ledger();
     database.connect().batch_execute("CREATE TABLE written (id INT) ENGINE = InnoDB").unwrap();
     for (times, swallows) in TIMES.into_iter().flat_map(|times| [(times, false), (times, true)]) {
-        let ((proxy, mut conn), job) = (through_a_proxy(&database), job("interrupted_own").at_most_every(HOUR));
+        let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("interrupted_own").at_most_every(HOUR));
         let own = id(&mut conn);
         let outcome = job.run(&mut conn, |conn| {
             let rolled_back = conn.transaction(|conn| -> Result<(), JobError> {
@@ -103,9 +103,9 @@ fn a_rollback_of_the_works_own_transaction_that_is_interrupted_is_recorded_as_a_
 
 /// Also if the query which table is missing would get a wrong result.
 #[test]
-fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_reported_as_missing() {
+fn a_ledger_is_not_reported_as_missing_if_every_read_is_interrupted() {
     let database = database_with_ledger();
-    let (proxy, mut conn) = through_a_proxy(&database);
+    let (proxy, mut conn) = connect_through_proxy(&database);
     let job = job("interrupted_on").at_most_every(HOUR);
     proxy.interrupt(u32::MAX, "named_lock_ledger");
     assert!(matches!(run(&job, &mut conn), Err(JobError::Ledger { .. })));
@@ -115,9 +115,9 @@ fn a_ledger_whose_reading_is_interrupted_beyond_the_bound_is_not_reported_as_mis
 }
 
 #[test]
-fn the_status_is_told_however_often_its_queries_are_interrupted() {
+fn status_succeeds_although_its_queries_are_interrupted_repeatedly() {
     let database = database_with_ledger();
-    let (proxy, mut conn) = through_a_proxy(&database);
+    let (proxy, mut conn) = connect_through_proxy(&database);
     let job = job("interrupted_status").at_most_every(HOUR);
     abandon(&job, &database);
     for (statement, times) in ["FROM named_lock_ledger", "IS_USED_LOCK"].iter().flat_map(|s| TIMES.map(|t| (s, t))) {
@@ -130,7 +130,7 @@ fn the_status_is_told_however_often_its_queries_are_interrupted() {
 /// Real ones, at any moment. What interrupts the lock itself is an error, after which no run may be missing or too
 /// many.
 #[test]
-fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
+fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let interruptions = Interruptions::on(&mut conn);
@@ -175,18 +175,18 @@ fn under_a_rain_of_kill_query_every_run_that_was_told_is_in_the_ledger() {
 }
 
 #[test]
-fn a_failure_counts_once_although_its_statements_are_interrupted_after_their_effect() {
+fn a_failure_counts_once_although_its_statements_are_interrupted_after_taking_effect() {
     let database = database_with_ledger();
-    let (proxy, mut conn) = through_a_proxy(&database);
+    let (proxy, mut conn) = connect_through_proxy(&database);
     for statement in STATEMENTS {
         for all_keys in [job("twice"), job("twice").lock_per_key()] {
             let job = all_keys.clone().once_for(1).max_attempts(3);
             for failures in 1..=2 {
                 proxy.interrupt_after(statement);
-                fail(&job, &mut conn);
+                run_and_fail(&job, &mut conn);
                 assert_eq!([&job, &all_keys].map(|job| database.status(job).failures), [failures; 2], "{statement}");
             }
-            assert_eq!(ran(&job, &mut conn).attempt, 3, "{statement}");
+            assert_eq!(assert_runs(&job, &mut conn).attempt, 3, "{statement}");
         }
     }
 }
@@ -194,7 +194,7 @@ fn a_failure_counts_once_although_its_statements_are_interrupted_after_their_eff
 #[test]
 fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
     let database = database_with_ledger();
-    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("silent").once_for(1));
+    let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("silent").once_for(1));
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
     assert_eq!([(); 2].map(|()| run(&job, &mut conn).unwrap()), [RAN, NEVER_AGAIN]);
     proxy.interrupt_silently(2, "UPDATE named_lock_ledger");
@@ -203,9 +203,9 @@ fn an_update_of_the_ledger_that_is_interrupted_without_an_error_is_repeated() {
 }
 
 #[test]
-fn a_run_whose_commit_is_interrupted_beyond_the_bound_is_not_reported_as_run() {
+fn a_run_returns_not_recorded_if_every_attempt_to_commit_is_interrupted() {
     let database = database_with_ledger();
-    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("uncommitted").once_for(1));
+    let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("uncommitted").once_for(1));
     let outcome = job.run(&mut conn, |conn| {
         proxy.interrupt(u32::MAX, "COMMIT AND");
         Ok::<_, JobError>(conn.batch_execute("BEGIN")?)
@@ -215,11 +215,11 @@ fn a_run_whose_commit_is_interrupted_beyond_the_bound_is_not_reported_as_run() {
 
 /// Otherwise each call would count the interval from its own time, and the job would wait for the clock to catch up.
 #[test]
-fn it_is_an_error_if_a_clock_that_was_set_back_can_not_be_recorded() {
+fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
     let database = database_with_ledger();
-    let ((proxy, mut conn), job) = (through_a_proxy(&database), job("set_back").at_most_every(HOUR));
+    let ((proxy, mut conn), job) = (connect_through_proxy(&database), job("set_back").at_most_every(HOUR));
     set_clock(&mut conn, DAY);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
     set_clock(&mut conn, HOUR);
     proxy.interrupt(u32::MAX, "UPDATE named_lock_ledger");
     let outcome = run(&job, &mut conn);
@@ -233,7 +233,7 @@ fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_althoug
     // The statements fail from the first one, or from the commit after the read, until the lock. Some commits under
     // the lock may fail, too.
     for (first_to_fail, commits_under_lock) in [(1, 0), (3, 0), (3, ATTEMPTS)] {
-        let (job, (proxy, mut conn)) = (job("stale").once_for("key"), through_a_proxy(&database));
+        let (job, (proxy, mut conn)) = (job("stale").once_for("key"), connect_through_proxy(&database));
         conn.batch_execute("SET autocommit = 0; SELECT * FROM named_lock_ledger").unwrap();
         let (mut other, mut sent) = (Some((job.clone(), database.connect())), 0);
         conn.set_instrumentation(before_each_statement(move |sql| {
@@ -241,7 +241,7 @@ fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_althoug
             if sent == first_to_fail {
                 proxy.interrupt(u32::MAX, "");
             } else if let Some((job, mut there)) = other.take_if(|_| sql.contains("GET_LOCK")) {
-                ran(&job, &mut there);
+                assert_runs(&job, &mut there);
                 proxy.interrupt(commits_under_lock, "COMMIT");
             }
         }));

@@ -15,7 +15,7 @@ use crate::database::*;
 /// Each machine goes through the same keys once.
 fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
     let (database, done) = (database_with_ledger(), Mutex::new(Vec::new()));
-    let go_through = |job: &SingletonJob| {
+    let run_all_keys = |job: &SingletonJob| {
         let mut conn = database.connect();
         for key in 0..keys {
             let outcome = job.clone().once_for(key).run_with(&mut conn, |_, run| {
@@ -26,7 +26,7 @@ fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
             assert!(outcome.is_ok(), "{outcome:?}");
         }
     };
-    thread::scope(|scope| drop(machines.map(|job| scope.spawn(move || go_through(job)))));
+    thread::scope(|scope| drop(machines.map(|job| scope.spawn(move || run_all_keys(job)))));
     let mut done = done.into_inner().unwrap();
     done.sort_unstable();
     assert_eq!(done, Vec::from_iter(0..keys));
@@ -41,22 +41,22 @@ fn with_a_lock_per_key_three_machines_run_each_of_200_keys_once() {
 }
 
 #[test]
-fn machines_that_wait_for_the_shared_lock_skip_no_key_also_beside_locks_per_key() {
+fn machines_that_wait_for_the_job_lock_run_each_key_once_even_if_another_uses_key_locks() {
     let shared = job("waiting").wait_for_lock(Duration::MAX);
     assert_each_key_runs_once([&shared; 3], 50);
     assert_each_key_runs_once([&shared, &shared, &shared.clone().lock_per_key()], 50);
 }
 
 #[test]
-fn today_runs_during_a_backfill_and_both_count_for_the_job() {
+fn keys_with_their_own_locks_run_concurrently_and_all_update_the_jobs_status() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("backfill").lock_per_key());
-    during(&job.clone().once_for("last year"), &database, || {
-        during(&job.clone().once_for("today"), &database, || {
+    during_run(&job.clone().once_for("last year"), &database, || {
+        during_run(&job.clone().once_for("today"), &database, || {
             let states = read_ledger(&mut conn).unwrap().into_iter().map(|entry| entry.status.state);
             assert_eq!(Vec::from_iter(states), vec![JobState::Running; 3]);
         });
-        fail(&job.clone().once_for("tomorrow"), &mut conn);
+        run_and_fail(&job.clone().once_for("tomorrow"), &mut conn);
         assert!(matches!(database.health(&job), (Some(_), 1)));
     });
     let (success, failures) = database.health(&job);
@@ -69,7 +69,7 @@ fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
     for (first, second) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         let shared = job("mixed").once_for(1);
         let jobs = [shared.clone(), shared.lock_per_key()];
-        during(&jobs[first], &database, || {
+        during_run(&jobs[first], &database, || {
             let outcome = run(&jobs[second], &mut database.connect());
             let Ok(JobOutcome::Busy(Some(holder))) = outcome else { panic!("{first}, {second}: {outcome:?}") };
             let status = database.status(&jobs[second]);
@@ -81,9 +81,9 @@ fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
 
 /// It would otherwise wait for the job's lock, for ten seconds.
 #[test]
-fn a_key_that_runs_under_the_shared_lock_is_busy_without_a_wait() {
+fn a_key_that_runs_under_the_job_lock_is_reported_as_busy_without_waiting() {
     let (database, shared) = (database_with_ledger(), job("no_wait").once_for(1));
-    during(&shared, &database, || {
+    during_run(&shared, &database, || {
         let mut conn = database.connect();
         conn.set_instrumentation(before_each_statement(|sql| assert!(!sql.contains("GET_LOCK("), "{sql}")));
         assert!(matches!(run(&shared.clone().lock_per_key(), &mut conn), Ok(JobOutcome::Busy(_))));
@@ -117,20 +117,20 @@ fn a_key_is_not_repeated_if_its_run_under_another_lock_ends_between_any_two_stat
 }
 
 #[test]
-fn a_key_that_was_killed_under_its_own_lock_is_retried_under_the_shared_one() {
+fn a_key_that_was_killed_under_its_own_lock_is_retried_under_the_job_lock() {
     let (database, shared) = (database_with_ledger(), job("back").once_for(1));
     abandon(&shared.clone().lock_per_key(), &database);
-    assert_eq!(ran(&shared, &mut database.connect()).attempt, 2);
+    assert_eq!(assert_runs(&shared, &mut database.connect()).attempt, 2);
 }
 
 #[test]
-fn a_caller_that_waits_in_vain_learns_whether_another_key_is_running() {
+fn a_caller_that_times_out_learns_whether_its_own_key_or_another_is_running() {
     let database = database_with_ledger();
     for timeout in [Duration::ZERO, SECOND / 100] {
         let (mut conn, job) = (database.connect(), job("other").wait_for_lock(timeout));
         let [done, running, blocked] = ["done", "running", "blocked"].map(|key| job.clone().once_for(key));
-        ran(&done, &mut conn);
-        during(&running, &database, || {
+        assert_runs(&done, &mut conn);
+        during_run(&running, &database, || {
             assert_eq!(run(&done, &mut conn).unwrap(), NEVER_AGAIN);
             assert!(matches!(run(&running, &mut conn), Ok(JobOutcome::Busy(Some(_)))));
             let error = run(&blocked, &mut conn).unwrap_err();
@@ -151,7 +151,7 @@ fn a_raw_transaction_of_one_key_commits_although_another_key_ran_meanwhile() {
     let outcome = job.clone().once_for(1).run(&mut conn, |conn| {
         conn.batch_execute("INSERT INTO written VALUES (1)")?;
         assert_eq!(number(conn, count), Some(1));
-        fail(&job.clone().once_for(2), &mut database.connect());
+        run_and_fail(&job.clone().once_for(2), &mut database.connect());
         Ok::<_, JobError>(())
     });
     assert_eq!(outcome.unwrap(), RAN);
@@ -159,14 +159,14 @@ fn a_raw_transaction_of_one_key_commits_although_another_key_ran_meanwhile() {
 }
 
 #[test]
-fn keys_that_differ_only_in_case_or_at_their_end_have_different_locks() {
+fn long_keys_that_differ_only_in_the_case_of_the_last_letter_have_different_locks() {
     let (database, job) = (database_with_ledger(), job("similar").lock_per_key());
     let [lower, upper] = ["a", "A"].map(|end| job.clone().once_for("🔒".repeat(63) + end));
-    during(&lower, &database, || assert_eq!(run(&upper, &mut database.connect()).unwrap(), RAN));
+    during_run(&lower, &database, || assert_eq!(run(&upper, &mut database.connect()).unwrap(), RAN));
 }
 
 #[test]
-fn the_error_of_a_key_is_also_that_of_its_job_whatever_the_character_set() {
+fn a_keys_error_is_copied_intact_to_the_jobs_status_in_utf8mb4_and_latin1_sessions() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("text").lock_per_key());
     for charset in ["utf8mb4", "latin1"] {

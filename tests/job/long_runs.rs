@@ -27,7 +27,7 @@ fn a_run_that_is_kept_alive_outlasts_wait_timeout() {
 }
 
 #[test]
-fn the_closure_is_told_that_its_session_was_killed() {
+fn the_watch_reports_a_killed_session_to_the_closure() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("told").once_for(1));
     let session = id(&mut conn);
@@ -40,7 +40,7 @@ fn the_closure_is_told_that_its_session_was_killed() {
 }
 
 #[test]
-fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
+fn in_a_partition_the_watch_reports_the_loss_and_another_host_takes_over() {
     let (database, proxy) = (database_with_ledger(), Proxy::to(server()));
     let job = job("vanishes").once_for(1).lock_per_key();
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
@@ -50,14 +50,14 @@ fn after_the_idle_limit_another_host_takes_over_and_the_first_one_knows() {
         proxy.partition();
         assert_free_soon(job.lock_name().as_str());
         assert!(watch.is_lost());
-        assert_eq!(ran(&job, &mut database.connect()).attempt, 2);
+        assert_eq!(assert_runs(&job, &mut database.connect()).attempt, 2);
         Ok(())
     });
     assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::Lost { idle_limit: None, .. }))), "{outcome:?}");
 }
 
 #[test]
-fn a_closure_that_is_idle_for_too_long_is_told_of_the_limit_and_the_remedy() {
+fn if_the_closure_exceeds_the_idle_limit_the_error_names_the_limit_and_the_fix() {
     let (database, job) = (database_with_ledger(), job("idle").once_per(DAY).idle_limit(IDLE_LIMIT));
     let outcome = job.run(&mut database.connect(), |_| {
         assert_free_soon(job.name().as_str());

@@ -39,7 +39,7 @@ fn a_run_that_releases_its_lock_by_hand_is_an_error_and_shows_as_failed() {
 
 /// The second one sees the first as abandoned, which is all that the server can tell.
 #[test]
-fn a_run_that_lost_its_lock_does_not_write_over_the_run_of_another() {
+fn a_run_that_lost_its_lock_does_not_overwrite_the_record_of_a_later_run() {
     let database = database_with_ledger();
     let (mut first, mut second) = (database.connect(), database.connect());
     let job = job("overtaken").at_most_every(HOUR);

@@ -12,32 +12,32 @@ use testkit::{
 use crate::database::*;
 
 /// Starts one that is connected, and ready to go. It will run the job hourly, with work that lasts so long.
-pub fn machine(database: &Database, job: &SingletonJob, work: Duration) -> Child {
-    machine_at(&database.url, job, work)
+pub fn start_machine(database: &Database, job: &SingletonJob, work: Duration) -> Child {
+    start_machine_at(&database.url, job, work)
 }
 
-pub fn machine_at(url: &str, job: &SingletonJob, work: Duration) -> Child {
+pub fn start_machine_at(url: &str, job: &SingletonJob, work: Duration) -> Child {
     let arguments = [url, job.name().as_str(), &work.as_millis().to_string()];
-    let mut machine = Child::start(&arguments, &["--exact", "processes::a_machine_alone_runs_its_job", "--nocapture"]);
+    let mut machine = Child::start(&arguments, &["--exact", "processes::a_single_machine_runs_its_job", "--nocapture"]);
     assert_eq!(machine.hear(), "ready");
     machine
 }
 
 /// Lets them continue one after the other, and returns their outcomes. The first one runs the job.
-pub fn go_in_turn(machines: &mut [Child]) -> Vec<String> {
-    let mut said = Vec::new();
+pub fn run_one_by_one(machines: &mut [Child]) -> Vec<String> {
+    let mut output = Vec::new();
     for machine in machines {
         machine.go();
-        said.push(machine.hear());
-        if said.len() == 1 {
-            said.push(machine.hear());
+        output.push(machine.hear());
+        if output.len() == 1 {
+            output.push(machine.hear());
         }
     }
-    said
+    output
 }
 
 /// The part of a machine, if this process is one.
-pub fn be_a_machine() -> Option<()> {
+pub fn run_if_child_process() -> Option<()> {
     let arguments = child::arguments()?;
     let [url, name, work] = &arguments[..] else { panic!("three arguments: {arguments:?}") };
     let work = Duration::from_millis(work.parse().expect("a number"));
@@ -50,11 +50,11 @@ pub fn be_a_machine() -> Option<()> {
         thread::sleep(work);
         Ok::<_, JobError>(())
     });
-    let said = match outcome.expect("an outcome") {
+    let output = match outcome.expect("an outcome") {
         JobOutcome::Ran(()) => "ran",
         JobOutcome::Busy(_) => "busy",
         JobOutcome::NotDue { .. } => "not due",
     };
-    child::say(said);
+    child::say(output);
     Some(())
 }

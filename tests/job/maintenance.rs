@@ -19,12 +19,12 @@ fn a_job_that_is_made_due_runs_once_more_and_keeps_its_history() {
     let hourly = || job("due").at_most_every(HOUR);
     for job in [job("due").once_per(DAY), job("due").once_for(1).lock_per_key(), hourly(), hourly().once_for(1)] {
         job.make_due(&mut conn).unwrap();
-        ran(&job, &mut conn);
+        assert_runs(&job, &mut conn);
         for _ in 0..2 {
             job.make_due(&mut conn).unwrap();
         }
         assert_eq!(database.health(&job), (Some(now), 0));
-        assert_eq!(ran(&job, &mut conn).attempt, 1);
+        assert_eq!(assert_runs(&job, &mut conn).attempt, 1);
         assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::NotDue { .. })), "{job:?}");
     }
 }
@@ -36,8 +36,8 @@ fn a_key_that_was_given_up_gets_all_its_attempts_again() {
     let mut operator = database.connect();
     operator.batch_execute("SET autocommit = 0").unwrap();
     for _ in 0..2 {
-        fail(&job, &mut conn);
-        fail(&job, &mut conn);
+        run_and_fail(&job, &mut conn);
+        run_and_fail(&job, &mut conn);
         assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
         job.make_due(&mut operator).unwrap();
     }
@@ -47,11 +47,11 @@ fn a_key_that_was_given_up_gets_all_its_attempts_again() {
 fn a_job_that_is_made_due_while_it_runs_is_due_when_it_has_ended() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("meanwhile").once_for(1));
-    during(&job.clone().lock_per_key(), &database, || {
+    during_run(&job.clone().lock_per_key(), &database, || {
         job.make_due(&mut conn).unwrap();
         assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
     });
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
 }
 
 #[test]
@@ -59,13 +59,13 @@ fn only_old_keys_of_this_job_that_are_not_running_are_removed() {
     let database = database_with_ledger();
     let (mut conn, other, job) = (database.connect(), job("other").once_for("other"), job("remove").lock_per_key());
     let key = |key| job.clone().once_for(key);
-    ran(&other, &mut conn);
-    ran(&key("succeeded"), &mut conn);
-    fail(&key("failed"), &mut conn);
+    assert_runs(&other, &mut conn);
+    assert_runs(&key("succeeded"), &mut conn);
+    run_and_fail(&key("failed"), &mut conn);
     abandon(&key("abandoned"), &database);
-    during(&key("running"), &database, || {
+    during_run(&key("running"), &database, || {
         conn.batch_execute("SET timestamp = UNIX_TIMESTAMP() + 2 * 86400").unwrap();
-        ran(&key("recent"), &mut conn);
+        assert_runs(&key("recent"), &mut conn);
         assert_eq!(job.remove_keys_older_than(&mut conn, Duration::MAX).unwrap(), 0);
         assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 3);
     });
@@ -74,7 +74,7 @@ fn only_old_keys_of_this_job_that_are_not_running_are_removed() {
 }
 
 #[test]
-fn both_are_refused_inside_a_transaction_which_they_would_commit() {
+fn make_due_and_key_removal_are_refused_inside_a_transaction() {
     let database = database_with_ledger();
     let job = job("inside").once_for(1);
     database.connect().test_transaction(|conn| {
@@ -86,7 +86,7 @@ fn both_are_refused_inside_a_transaction_which_they_would_commit() {
 }
 
 /// Returns by how much `work` raises the session's counters that match `pattern`.
-fn count(conn: &mut DbConnection, pattern: &str, work: impl FnOnce(&mut DbConnection)) -> u64 {
+fn counter_increase(conn: &mut DbConnection, pattern: &str, work: impl FnOnce(&mut DbConnection)) -> u64 {
     let read = |conn: &mut DbConnection| -> u64 {
         let show = sql::<(Text, Text)>(&format!("SHOW SESSION STATUS LIKE '{pattern}'"));
         show.load::<(String, String)>(conn).unwrap().iter().map(|row| row.1.parse::<u64>().unwrap()).sum()
@@ -110,24 +110,24 @@ fn add_keys(job: &SingletonJob, conn: &mut DbConnection) {
 }
 
 #[test]
-fn among_100_000_keys_a_run_reads_few_rows_and_removal_goes_in_batches_past_locked_rows() {
+fn with_100_000_keys_a_run_reads_few_rows_and_removal_uses_batches_that_avoid_locked_rows() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("many"));
     add_keys(&job, &mut conn);
     for key in [job.clone().once_for("shared"), job.clone().once_for("own").lock_per_key()] {
-        let rows = count(&mut conn, "Handler_read%", |conn| {
-            fail(&key, conn);
+        let rows = counter_increase(&mut conn, "Handler_read%", |conn| {
+            run_and_fail(&key, conn);
             key.make_due(conn).unwrap();
-            ran(&key, conn);
+            assert_runs(&key, conn);
             assert_eq!(run(&key, conn).unwrap(), NEVER_AGAIN);
             assert!(job.status(conn).unwrap().is_some());
         });
         assert!(rows < 1000, "{rows} rows read");
     }
-    let rows = count(&mut conn, "Handler_read%", |conn| {
+    let rows = counter_increase(&mut conn, "Handler_read%", |conn| {
         let periodic = job.clone().once_per(SingletonJob::MAX_INTERVAL);
-        ran(&periodic, conn);
-        ran(&job.clone().once_for("backfill"), conn);
+        assert_runs(&periodic, conn);
+        assert_runs(&job.clone().once_for("backfill"), conn);
         assert!(matches!(run(&periodic, conn), Ok(JobOutcome::NotDue { .. })));
         assert!(job.status(conn).unwrap().is_some());
     });
@@ -136,5 +136,5 @@ fn among_100_000_keys_a_run_reads_few_rows_and_removal_goes_in_batches_past_lock
     let rows = format!("job = '{}' AND job_key IN ('', '05000', 'own')", job.name());
     other.batch_execute(&format!("BEGIN; UPDATE named_lock_ledger SET process_id = 2 WHERE {rows}")).unwrap();
     let remove = |conn: &mut _| assert_eq!(job.remove_keys_older_than(conn, DAY).unwrap(), 5000);
-    assert_eq!(count(&mut conn, "Com_delete%", remove), 10);
+    assert_eq!(counter_increase(&mut conn, "Com_delete%", remove), 10);
 }

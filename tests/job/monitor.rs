@@ -18,7 +18,7 @@ pub fn alarms(conn: &mut MysqlConnection, job: &SingletonJob, limit: Duration) -
 }
 
 #[test]
-fn this_is_the_monitor_of_the_guide() {
+fn the_monitor_function_matches_the_guide() {
     let function = include_str!("monitor.rs").split("\n\n").find(|part| part.starts_with("pub fn")).unwrap();
     assert!(include_str!("../../docs/jobs.md").contains(function));
 }

@@ -13,7 +13,7 @@ use crate::database::*;
 const ALIKE: [&str; 6] = ["report", "Report", "réport", "report ", "report\u{a0}", "re\u{301}port"];
 
 #[test]
-fn names_that_differ_are_jobs_that_differ() {
+fn similar_names_are_separate_jobs() {
     let (database, prefix) = (database_with_ledger(), fresh("name"));
     let mut conn = database.connect();
     for name in ALIKE {
@@ -24,7 +24,7 @@ fn names_that_differ_are_jobs_that_differ() {
 }
 
 #[test]
-fn keys_that_differ_are_runs_that_differ() {
+fn similar_keys_run_separately() {
     let (database, job) = (database_with_ledger(), job("alike"));
     let mut conn = database.connect();
     for key in ALIKE {
@@ -48,7 +48,7 @@ fn the_longest_names_and_keys_fit() {
 
 /// Another program, which takes the same name, is kept out.
 #[test]
-fn the_lock_of_a_job_has_its_name() {
+fn a_job_is_busy_while_another_program_holds_the_lock_of_the_same_name() {
     let (database, job) = (database_with_ledger(), job("lock").at_most_every(HOUR));
     let elsewhere = hold_elsewhere(job.name().as_str());
     let outcome = run(&job, &mut database.connect()).unwrap();

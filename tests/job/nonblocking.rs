@@ -45,7 +45,7 @@ fn last_run(database: &Database, job: &SingletonJob) -> JobStatus {
     job::SingletonJob::from(job.clone()).status(&mut database.connect()).expect("the ledger").expect("a run")
 }
 
-fn error_of(database: &Database, job: &SingletonJob) -> String {
+fn recorded_error(database: &Database, job: &SingletonJob) -> String {
     match last_run(database, job).state {
         JobState::Failed { error, .. } => error,
         state => panic!("{state:?}"),
@@ -53,7 +53,7 @@ fn error_of(database: &Database, job: &SingletonJob) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_tasks_and_blocking_callers_one_runs_the_job() {
+async fn a_job_that_a_task_has_run_is_not_due_for_blocking_or_async_callers() {
     let (database, job) = (database_with_ledger(), hourly("once"));
     let mut conn = connect_to(&database.tcp_url()).await;
     assert_eq!(job.status(&mut conn).await.unwrap(), None);
@@ -88,12 +88,12 @@ async fn a_job_is_busy_while_another_session_holds_its_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_for_a_key_runs_once_and_again_if_it_failed() {
+async fn a_key_is_retried_after_a_failure_but_not_after_a_success() {
     let (database, job) = (database_with_ledger(), SingletonJob::new(fresh("key")).unwrap().once_for(7));
     let mut conn = connect_to(&database.tcp_url()).await;
     let failed = job.run(&mut conn, async |_| Err::<(), _>(Error::NotFound)).await;
     assert_eq!(failed, Err(Error::NotFound));
-    assert_eq!(error_of(&database, &job), Error::NotFound.to_string());
+    assert_eq!(recorded_error(&database, &job), Error::NotFound.to_string());
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
     assert_eq!(run(&job, &mut conn).await.unwrap(), JobOutcome::NotDue { next: None });
 }
@@ -115,7 +115,7 @@ impl From<JobError> for NoPaper {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_comes_back_as_it_was_and_what_was_uncommitted_is_rolled_back() {
+async fn the_closures_error_is_returned_unchanged_and_its_uncommitted_writes_are_rolled_back() {
     let (database, job) = (database_with_ledger(), hourly("error"));
     let mut conn = connect_to(&database.tcp_url()).await;
     conn.batch_execute("CREATE TABLE written (id INT)").await.unwrap();
@@ -126,7 +126,7 @@ async fn an_error_comes_back_as_it_was_and_what_was_uncommitted_is_rolled_back()
         outcome
     };
     let failed = job.run(&mut conn, async |conn| work(conn, Err::<(), _>(NoPaper)).await).await;
-    assert_eq!((failed, error_of(&database, &job).as_str()), (Err(NoPaper), "no paper"));
+    assert_eq!((failed, recorded_error(&database, &job).as_str()), (Err(NoPaper), "no paper"));
     let mut other = connect_to(&database.tcp_url()).await;
     assert_eq!(number(&mut other, "SELECT COUNT(*) AS number FROM written").await, 0);
     let ran = job.run(&mut conn, async |conn| work(conn, Ok::<_, NoPaper>(())).await).await;
@@ -135,7 +135,7 @@ async fn an_error_comes_back_as_it_was_and_what_was_uncommitted_is_rolled_back()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_is_recorded_as_a_failure_and_goes_on() {
+async fn a_panic_is_recorded_as_a_failure_and_propagates() {
     let (database, job) = (database_with_ledger(), hourly("panic"));
     let task = tokio::spawn({
         let (url, job) = (database.tcp_url(), job.clone());
@@ -150,7 +150,7 @@ async fn a_panic_is_recorded_as_a_failure_and_goes_on() {
     });
     let panic = task.await.unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref::<String>().map(String::as_str), Some("out of paper"));
-    assert_eq!(error_of(&database, &job), "panicked: out of paper");
+    assert_eq!(recorded_error(&database, &job), "panicked: out of paper");
     assert_free(job.name().as_str());
 }
 
@@ -160,7 +160,7 @@ async fn a_transaction_left_open_is_rolled_back_and_recorded() {
     let mut conn = connect_to(&database.tcp_url()).await;
     let outcome = job.run(&mut conn, async |conn| Ok::<_, JobError>(begin(conn).await?)).await;
     assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{outcome:?}");
-    assert!(error_of(&database, &job).contains("left a transaction open"));
+    assert!(recorded_error(&database, &job).contains("left a transaction open"));
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
 }
 
@@ -180,7 +180,7 @@ async fn a_run_whose_session_is_killed_is_lost_and_shows_as_abandoned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_ledger_a_job_says_so_before_the_work_and_one_that_needs_none_runs() {
+async fn without_the_ledger_only_a_job_that_needs_no_ledger_runs() {
     let (database, job) = (database(), hourly("no_ledger"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let refused = run(&job, &mut conn).await;
@@ -198,7 +198,7 @@ async fn without_a_ledger_a_job_says_so_before_the_work_and_one_that_needs_none_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_is_recorded_however_often_a_statement_of_the_ledger_is_interrupted() {
+async fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
     let proxy = InterruptingProxy::to(&database.tcp_url());
     let mut conn = connect_to(proxy.url()).await;
@@ -232,7 +232,7 @@ async fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_work_leaves_uncommitted_is_committed_if_it_succeeds_and_rolled_back_if_not() {
+async fn uncommitted_writes_are_committed_if_the_closure_succeeds_and_rolled_back_if_it_fails() {
     let database = database_with_ledger();
     database.connect().batch_execute("CREATE TABLE written (id INT)").unwrap();
     for (fails, before, rows) in
@@ -254,14 +254,15 @@ async fn what_the_work_leaves_uncommitted_is_committed_if_it_succeeds_and_rolled
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_in_the_work_a_run_is_abandoned_and_its_lock_free() {
+async fn a_run_that_is_dropped_during_its_closure_is_abandoned_and_frees_its_lock() {
     let (database, job) = (database_with_ledger(), hourly("dropped"));
     let mut conn = connect_to(&database.tcp_url()).await;
-    let works = AtomicBool::new(false);
-    // On diesel-async 0.9, `works.load` would resolve to `RunQueryDsl::load`.
-    let begun = || AtomicBool::load(&works, Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
+    let has_started = AtomicBool::new(false);
+    // On diesel-async 0.9, `has_started.load` would resolve to `RunQueryDsl::load`.
+    let begun =
+        || AtomicBool::load(&has_started, Ordering::Relaxed) && job_state(&database, &job) == Some(JobState::Running);
     let work = async |_: &mut AsyncDbConnection| {
-        works.store(true, Ordering::Relaxed);
+        has_started.store(true, Ordering::Relaxed);
         tokio::time::sleep(NEVER).await;
         Ok::<_, JobError>(())
     };
@@ -282,7 +283,7 @@ fn job_state(database: &Database, job: &SingletonJob) -> Option<JobState> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_at_any_await_a_run_is_abandoned_or_none_unless_it_had_succeeded() {
+async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successful() {
     let (database, mut seen) = (database_with_ledger(), [0; 3]);
     for polls in 1.. {
         let (job, mut conn) = (hourly("at_any"), connect_slowly_to(&database.tcp_url()).await);
@@ -319,7 +320,7 @@ async fn dropped_at_any_await_a_run_is_abandoned_or_none_unless_it_had_succeeded
 
 /// The application drops a query of its own in the closure, and continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_leaves_its_connection_out_of_step_is_lost_and_shows_as_abandoned() {
+async fn a_run_whose_closure_cancels_a_query_is_lost_and_shows_as_abandoned() {
     let (database, job) = (database_with_ledger(), hourly("out_of_step"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     let outcome = job.run(&mut conn, async |conn| {
@@ -333,7 +334,7 @@ async fn a_run_that_leaves_its_connection_out_of_step_is_lost_and_shows_as_aband
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_whose_query_for_a_status_is_dropped_is_marked_broken() {
+async fn dropping_a_status_query_marks_the_connection_as_broken() {
     let (database, job) = (database_with_ledger(), hourly("asked"));
     let mut conn = connect_slowly_to(&database.tcp_url()).await;
     assert!(polled(1, job.status(&mut conn)).await.is_none());
@@ -361,13 +362,13 @@ async fn a_run_takes_fifteen_round_trips_and_one_that_is_not_due_four() {
     for (key, outcome, round_trips_of_run) in [(1, RAN, None), (2, RAN, Some(15)), (2, NEVER_AGAIN, Some(4))] {
         let (first, second) = (round_trips(&mut conn).await, round_trips(&mut conn).await);
         assert_eq!(run(&job.clone().once_for(key), &mut conn).await.unwrap(), outcome);
-        let counted = round_trips(&mut conn).await - second - (second - first);
-        assert_eq!(counted, round_trips_of_run.unwrap_or(counted), "{outcome:?}");
+        let measured = round_trips(&mut conn).await - second - (second - first);
+        assert_eq!(measured, round_trips_of_run.unwrap_or(measured), "{outcome:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_whole_ledger_is_that_of_the_blocking_world() {
+async fn async_read_ledger_returns_the_same_as_the_blocking_one() {
     let (database, job) = (database_with_ledger(), hourly("whole").once_for("today"));
     let mut conn = connect_to(&database.tcp_url()).await;
     assert_eq!(run(&job, &mut conn).await.unwrap(), RAN);
@@ -381,7 +382,7 @@ async fn the_whole_ledger_is_that_of_the_blocking_world() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_period_has_its_attempts_with_backoff_and_can_be_made_due() {
+async fn a_failed_period_is_retried_with_backoff_and_can_be_made_due() {
     let database = database_with_ledger();
     let mut conn = connect_to(&database.tcp_url()).await;
     let job = SingletonJob::new(fresh("daily")).unwrap().once_per(DAY).offset(HOUR);
@@ -403,7 +404,7 @@ async fn a_period_has_its_attempts_with_backoff_and_can_be_made_due() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_run_in_parallel_or_learn_of_each_other_and_can_be_removed() {
+async fn keys_run_in_parallel_only_with_key_locks_and_can_be_removed() {
     let (database, job) = (database_with_ledger(), SingletonJob::new(fresh("keys")).unwrap());
     let (mut conn, mut other) = (connect_to(&database.tcp_url()).await, connect_to(&database.tcp_url()).await);
     let key = |key: u32| job.clone().once_for(key);
@@ -429,7 +430,7 @@ async fn on_the_old_table_only_new_options_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_is_told_of_a_loss() {
+async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_detects_a_killed_session() {
     let (database, job) = (database_with_ledger(), hourly("alive"));
     let mut conn = connect_to(&database.tcp_url()).await;
     let session = id(&mut conn).await;
@@ -449,7 +450,7 @@ async fn a_run_that_is_kept_alive_outlasts_wait_timeout_and_is_told_of_a_loss() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_within_a_value_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
+async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
     struct Shop(AsyncDbConnection);
 
     async fn session(shop: &mut Shop) -> Result<u64, Error> {
@@ -460,13 +461,14 @@ async fn a_job_within_a_value_can_be_spawned_and_frees_its_lock_if_it_is_dropped
     let mut shop = Shop(connect_to(&database.tcp_url()).await);
     let open = job.run_within(&mut shop, |shop| &mut shop.0, async |shop| Ok(begin(&mut shop.0).await?)).await;
     assert!(matches!(open, Err(JobError::Lock(NamedLockError::TransactionLeftOpen { .. }))), "{open:?}");
-    let works = AtomicBool::new(false);
+    let has_started = AtomicBool::new(false);
     let work = async |_: &mut Shop| {
-        works.store(true, Ordering::Relaxed);
+        has_started.store(true, Ordering::Relaxed);
         std::future::pending::<Result<(), Error>>().await
     };
-    // On diesel-async 0.9, `works.load` would resolve to `RunQueryDsl::load`.
-    let begun = || AtomicBool::load(&works, Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
+    // On diesel-async 0.9, `has_started.load` would resolve to `RunQueryDsl::load`.
+    let begun =
+        || AtomicBool::load(&has_started, Ordering::Relaxed) && last_run(&database, &job).state == JobState::Running;
     drop_once(job.run_within(&mut shop, |shop| &mut shop.0, work), "the work to begin", begun).await;
     assert_free_soon(job.name().as_str());
 
@@ -489,11 +491,11 @@ async fn an_async_function_runs_as_a_job_on_a_blocking_connection() {
 /// A pool that ignores the mark has only its test at checkout.
 #[cfg(feature = "bb8")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_whose_job_is_dropped_before_the_lock_fails_the_test_of_a_pool() {
+async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() {
     use diesel_async::pooled_connection::{PoolableConnection, RecyclingMethod::Verified};
 
     let (database, job) = (database_with_ledger(), hourly("ignored"));
-    crate::database::ran(&job.clone().into(), &mut database.connect());
+    crate::database::assert_runs(&job.clone().into(), &mut database.connect());
     for polls in 1.. {
         let mut conn = connect_slowly_to(&database.tcp_url()).await;
         conn.ping(&Verified).await.unwrap();

@@ -8,10 +8,10 @@ use diesel_named_lock::{
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::{cost::counted, database::*};
+use crate::{cost::count_round_trips, database::*};
 
 /// A job that has just run, for the hour.
-fn done(database: &Database) -> SingletonJob {
+fn finished_hourly_job(database: &Database) -> SingletonJob {
     let job = job("done").at_most_every(HOUR);
     assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);
     job
@@ -24,7 +24,7 @@ fn is_not_due(outcome: &JobOutcome<()>) -> bool {
 #[test]
 fn a_job_that_is_not_due_is_busy_while_another_session_holds_its_lock() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), done(&database));
+    let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     let elsewhere = hold_elsewhere(job.name().as_str());
     match run(&job, &mut conn).unwrap() {
         JobOutcome::Busy(Some(holder)) => assert_eq!(holder.connection_id, elsewhere.id),
@@ -38,16 +38,16 @@ fn a_job_that_is_not_due_is_busy_while_another_session_holds_its_lock() {
 #[test]
 fn a_job_that_is_not_due_is_refused_inside_a_section_over_its_lock() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), done(&database));
+    let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     assert_eq!(get_lock(&mut conn, job.name().as_str(), 0), Some(1));
     let refused = run(&job, &mut conn);
     assert!(matches!(refused, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. }))), "{refused:?}");
 }
 
 #[test]
-fn a_job_that_is_not_due_is_refused_inside_a_transaction_which_is_not_committed() {
+fn a_job_that_is_not_due_is_refused_inside_a_transaction_and_does_not_commit_it() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), done(&database));
+    let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     conn.batch_execute("CREATE TABLE written (id INT) ENGINE = InnoDB").unwrap();
     let refused = conn.transaction(|conn| {
         conn.batch_execute("INSERT INTO written VALUES (1)")?;
@@ -59,10 +59,10 @@ fn a_job_that_is_not_due_is_refused_inside_a_transaction_which_is_not_committed(
 
 /// In the transaction, the row would still be there.
 #[test]
-fn a_job_that_was_made_due_by_hand_runs_also_in_a_transaction_that_raw_sql_has_begun_before() {
+fn a_job_whose_row_was_deleted_runs_although_a_raw_transaction_still_sees_the_row() {
     let database = database_with_ledger();
     for begin in ["BEGIN", "SET autocommit = 0"] {
-        let (mut conn, job) = (database.connect(), done(&database));
+        let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
         conn.batch_execute(begin).unwrap();
         let rows = format!("SELECT COUNT(*) AS number FROM named_lock_ledger WHERE job = '{}'", job.name());
         assert_eq!(number(&mut conn, &rows), Some(1));
@@ -99,13 +99,13 @@ fn a_run_whose_end_is_written_but_not_committed_is_busy() {
 
 /// Three for the look, and four under the lock.
 #[test]
-fn sessions_that_read_what_is_not_committed_ask_under_the_lock() {
+fn a_read_uncommitted_session_checks_the_ledger_under_the_lock() {
     let database = database_with_ledger();
-    let (mut conn, job) = (database.connect(), done(&database));
+    let (mut conn, job) = (database.connect(), finished_hourly_job(&database));
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
-    let look = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
-    look(&mut conn);
-    assert_eq!(counted(&mut conn, look), 7);
+    let assert_not_due = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
+    assert_not_due(&mut conn);
+    assert_eq!(count_round_trips(&mut conn, assert_not_due), 7);
 }
 
 /// Whether it still runs, only the lock can tell.
@@ -115,16 +115,16 @@ fn after_a_run_that_never_ended_the_job_is_checked_under_the_lock() {
     let job = job("never_ended").at_most_every(HOUR).retry_abandoned_after(HOUR);
     abandon(&job, &database);
     let mut conn = database.connect();
-    let look = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
-    look(&mut conn);
-    assert_eq!(counted(&mut conn, look), 7);
+    let assert_not_due = |conn: &mut DbConnection| assert!(is_not_due(&run(&job, conn).unwrap()));
+    assert_not_due(&mut conn);
+    assert_eq!(count_round_trips(&mut conn, assert_not_due), 7);
     assert_eq!(database.status(&job).state, JobState::Abandoned);
 }
 
 #[test]
-fn many_that_ask_at_once_are_never_in_each_others_way() {
+fn concurrent_callers_of_a_job_that_is_not_due_never_get_busy() {
     let database = database_with_ledger();
-    let job = done(&database);
+    let job = finished_hourly_job(&database);
     std::thread::scope(|scope| {
         for _ in 0..6 {
             scope.spawn(|| {

@@ -10,10 +10,10 @@ use crate::database::*;
 fn jobs_without_new_options_work_on_the_table_of_each_release() {
     for database in RELEASES.map(database_of) {
         let (mut conn, job) = (database.connect(), job("old").at_most_every(HOUR).once_for(1));
-        fail(&job, &mut conn);
+        run_and_fail(&job, &mut conn);
         abandon(&job, &database);
         let now = set_clock(&mut conn, HOUR);
-        assert_eq!(ran(&job.clone().idle_limit(HOUR).wait_for_lock(SOON), &mut conn).attempt, 3);
+        assert_eq!(assert_runs(&job.clone().idle_limit(HOUR).wait_for_lock(SOON), &mut conn).attempt, 3);
         assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
         assert_eq!(database.health(&job), (Some(now), 0));
         assert_eq!(read_ledger(&mut conn).unwrap().len(), 5);
@@ -23,10 +23,10 @@ fn jobs_without_new_options_work_on_the_table_of_each_release() {
 }
 
 #[test]
-fn a_new_option_names_the_migration_whether_or_not_the_job_has_run_before() {
+fn on_the_old_table_a_new_option_fails_with_an_error_that_names_the_migration() {
     let database = database_of("915f84b");
     let (mut conn, known) = (database.connect(), job("known"));
-    ran(&known.clone().once_for(1), &mut conn);
+    assert_runs(&known.clone().once_for(1), &mut conn);
     let mut errors = vec![known.clone().once_for(1).make_due(&mut conn).unwrap_err()];
     for job in [known, job("new")] {
         let key = || job.clone().once_for(1);
@@ -46,13 +46,13 @@ fn a_new_option_names_the_migration_whether_or_not_the_job_has_run_before() {
 }
 
 #[test]
-fn new_options_continue_from_the_rows_of_each_release() {
+fn after_the_upgrade_new_options_respect_the_runs_of_each_old_release() {
     for database in RELEASES.map(database_of) {
         let (mut conn, job) = (database.connect(), SingletonJob::new("invoices").unwrap().lock_per_key());
         conn.batch_execute(UPGRADE).unwrap();
         assert_eq!(database.health(&job), (None, 1));
         assert_eq!(run(&job.clone().once_for("monday"), &mut conn).unwrap(), NEVER_AGAIN);
-        assert_eq!(ran(&job.once_for("tuesday"), &mut conn).attempt, 2);
+        assert_eq!(assert_runs(&job.once_for("tuesday"), &mut conn).attempt, 2);
     }
 }
 
@@ -66,15 +66,15 @@ fn a_run_during_which_the_table_is_upgraded_counts_for_its_period_and_as_the_las
     let job = job.once_per(DAY);
     assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(DAY)));
     set_clock(&mut conn, DAY);
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     assert_eq!(database.health(&job), (Some(success), 1));
 }
 
 /// MySQL 5.7 ignores constraints, as the guide on upgrading says.
 #[test]
-fn the_start_of_an_old_release_is_refused_only_while_the_key_runs_under_its_own_lock() {
+fn an_old_release_cannot_start_a_key_while_it_runs_under_its_own_lock() {
     let (database, job) = (database_with_ledger(), job("constraint").once_for(1).lock_per_key());
     let start = || database.connect().batch_execute("UPDATE named_lock_ledger SET runs = runs + 1, ended_at = NULL");
-    during(&job, &database, || assert_eq!(start().is_ok(), is_mysql_5_7()));
+    during_run(&job, &database, || assert_eq!(start().is_ok(), is_mysql_5_7()));
     start().unwrap();
 }

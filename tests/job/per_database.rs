@@ -7,7 +7,7 @@ use diesel_named_lock::{
 };
 use testkit::world::*;
 
-use crate::{cost::counted, database::*};
+use crate::{cost::count_round_trips, database::*};
 
 fn jobs() -> [SingletonJob; 3] {
     let job = || job("tenant");
@@ -15,16 +15,16 @@ fn jobs() -> [SingletonJob; 3] {
 }
 
 #[test]
-fn a_run_keeps_only_its_own_database_busy() {
+fn a_running_job_is_busy_only_in_its_own_database() {
     for job in jobs().into_iter().chain([job("plain"), job("interval").at_most_every(DAY)]) {
         let (production, staging, job) = (database_with_ledger(), database_with_ledger(), job.per_database());
         let mut conn = production.connect();
-        during(&job, &production, || {
+        during_run(&job, &production, || {
             assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(Some(_)))), "{job:?}");
             assert!(holder(job.lock_name_on(&mut conn).unwrap().as_str()).is_some());
             assert!(read_ledger(&mut conn).unwrap().iter().all(|entry| entry.status.state == JobState::Running));
             conn.batch_execute(&format!("USE {}", staging.name)).unwrap();
-            ran(&job, &mut conn);
+            assert_runs(&job, &mut conn);
         });
     }
 }
@@ -41,7 +41,7 @@ fn the_names_of_the_locks_are_fixed() {
 }
 
 #[test]
-fn each_killed_run_counts_once_and_a_job_that_is_not_due_costs_no_more() {
+fn each_killed_run_counts_once_and_a_skipped_run_takes_three_round_trips() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for job in jobs().map(SingletonJob::per_database) {
@@ -50,25 +50,28 @@ fn each_killed_run_counts_once_and_a_job_that_is_not_due_costs_no_more() {
             let whole = SingletonJob::new(job.name()).unwrap();
             assert_eq!([&job, &whole].map(|job| database.status(job).failures), [failures; 2]);
         }
-        ran(&job, &mut conn);
-        assert_eq!(counted(&mut conn, |conn| assert!(matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. })))), 3);
+        assert_runs(&job, &mut conn);
+        assert_eq!(
+            count_round_trips(&mut conn, |conn| assert!(matches!(run(&job, conn), Ok(JobOutcome::NotDue { .. })))),
+            3
+        );
     }
 }
 
 #[test]
-fn a_run_that_has_started_is_not_taken_for_abandoned_across_the_switch() {
+fn callers_with_and_without_per_database_see_each_others_running_jobs_as_busy() {
     let database = database_with_ledger();
     for first in [0, 1] {
         for both in jobs().map(|job| [job.clone(), job.per_database()]) {
             let other = || run(&both[1 - first], &mut database.connect());
-            during(&both[first], &database, || assert!(matches!(other(), Ok(JobOutcome::Busy(_))), "{both:?}"));
+            during_run(&both[first], &database, || assert!(matches!(other(), Ok(JobOutcome::Busy(_))), "{both:?}"));
             assert!(matches!(other(), Ok(JobOutcome::NotDue { .. })));
         }
     }
 }
 
 #[test]
-fn a_machine_that_switches_as_the_guide_says_holds_both_locks() {
+fn the_guides_recipe_for_switching_to_per_database_holds_both_locks() {
     let database = database_with_ledger();
     for (old, job) in jobs().map(|job| (job.lock_name(), job.per_database())) {
         let outcome = database.connect().try_with_named_lock(job.lock_name(), |conn| {

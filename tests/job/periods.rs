@@ -6,28 +6,28 @@ use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, server_time};
 use testkit::world::*;
 
-use crate::{cost::counted, database::*};
+use crate::{cost::count_round_trips, database::*};
 
 fn nightly() -> SingletonJob {
     job("nightly").once_per(DAY).offset(2 * HOUR)
 }
 
 #[test]
-fn a_late_retry_does_not_cost_the_next_night() {
+fn a_late_retry_does_not_delay_the_next_period() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     let night = set_clock(&mut conn, 2 * HOUR);
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     set_clock(&mut conn, 9 * HOUR);
-    let retry = ran(&job, &mut conn);
+    let retry = assert_runs(&job, &mut conn);
     assert_eq!((retry.period, retry.key, retry.attempt), (Some(night..night + DAY), None, 2));
     assert_eq!(run(&job, &mut conn).unwrap(), not_before(night + DAY));
     set_clock(&mut conn, DAY + 2 * HOUR);
-    assert_eq!(ran(&job, &mut conn).attempt, 1);
+    assert_eq!(assert_runs(&job, &mut conn).attempt, 1);
 }
 
 #[test]
-fn asked_hourly_for_thirty_days_it_runs_thirty_times_and_keeps_two_rows() {
+fn a_daily_job_called_hourly_for_thirty_days_runs_thirty_times_and_keeps_two_rows() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     for hour in 2..30 * 24 + 2 {
@@ -43,7 +43,7 @@ fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     let (mut conn, job) = (database.connect(), job("timer").once_per(MINUTE));
     for tick in 1..=40 {
         set_clock(&mut conn, tick * MINUTE - SECOND / 100 + tick % 2 * 2 * SECOND);
-        assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(tick * MINUTE));
+        assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(tick * MINUTE));
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(MINUTE + tick * MINUTE)));
     }
 }
@@ -73,14 +73,14 @@ fn after_a_change_of_the_offset_the_next_run_is_in_the_next_night() {
         let [old, last, new, next] = hours.map(|hours| hours * HOUR);
         let job = nightly().offset(old);
         set_clock(&mut conn, last);
-        ran(&job, &mut conn);
+        assert_runs(&job, &mut conn);
         let job = job.offset(new);
         for now in [last + MINUTE, next - MINUTE] {
             set_clock(&mut conn, now);
             assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(next)), "{hours:?}");
         }
         let next = set_clock(&mut conn, next);
-        assert_eq!(ran(&job, &mut conn).period, Some(next..next + DAY));
+        assert_eq!(assert_runs(&job, &mut conn).period, Some(next..next + DAY));
     }
 }
 
@@ -89,43 +89,43 @@ fn an_earlier_offset_skips_no_day_after_a_late_run() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     set_clock(&mut conn, DAY + 150 * MINUTE);
-    assert_eq!(ran(&job.clone().offset(3 * HOUR), &mut conn).period.unwrap().start, time(3 * HOUR));
-    assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(DAY + 2 * HOUR));
+    assert_eq!(assert_runs(&job.clone().offset(3 * HOUR), &mut conn).period.unwrap().start, time(3 * HOUR));
+    assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(DAY + 2 * HOUR));
 }
 
 #[test]
-fn a_retry_under_a_later_offset_is_for_the_same_day() {
+fn a_retry_after_the_offset_is_increased_belongs_to_the_same_day() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     set_clock(&mut conn, 2 * HOUR);
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     let job = job.offset(3 * HOUR);
     assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(3 * HOUR)));
     let start = set_clock(&mut conn, 3 * HOUR);
-    let retry = ran(&job, &mut conn);
+    let retry = assert_runs(&job, &mut conn);
     assert_eq!((retry.period, retry.attempt), (Some(start..start + DAY), 2));
 }
 
 #[test]
-fn after_a_change_of_the_length_a_run_counts_for_the_period_in_which_it_started() {
+fn after_a_change_of_the_period_length_a_run_counts_for_the_period_in_which_it_started() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     set_clock(&mut conn, 20 * HOUR);
     for (old, new, next) in [(HOUR, DAY, DAY), (DAY, HOUR, 21 * HOUR)] {
         let job = job("length").once_per(old);
-        ran(&job, &mut conn);
+        assert_runs(&job, &mut conn);
         assert_eq!(run(&job.once_per(new), &mut conn).unwrap(), not_before(time(next)));
     }
 }
 
 #[test]
-fn the_lines_of_the_guide_hold_a_new_job_until_night() {
+fn the_guides_recipe_delays_a_new_job_until_its_next_period() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     for (hour, outcome) in [(14, not_before(time(26 * HOUR))), (26, RAN)] {
         set_clock(&mut conn, hour * HOUR);
         if job.status(&mut conn).unwrap().is_none() {
-            ran(&job, &mut conn);
+            assert_runs(&job, &mut conn);
         }
         assert_eq!(run(&job, &mut conn).unwrap(), outcome);
     }
@@ -136,7 +136,7 @@ fn weeks_begin_on_thursday_or_with_four_days_of_offset_on_monday() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for (days, weekday) in [(0, 3), (4, 0)] {
-        let start = ran(&job("weekly").once_per(7 * DAY).offset(days * DAY), &mut conn).period.unwrap().start;
+        let start = assert_runs(&job("weekly").once_per(7 * DAY).offset(days * DAY), &mut conn).period.unwrap().start;
         let seconds = start.duration_since(UNIX_EPOCH).unwrap().as_secs();
         let query = format!("SELECT CAST(WEEKDAY('1970-01-01' + INTERVAL {seconds} SECOND) AS SIGNED) AS number");
         assert_eq!(number(&mut conn, &query), Some(weekday));
@@ -144,13 +144,13 @@ fn weeks_begin_on_thursday_or_with_four_days_of_offset_on_monday() {
 }
 
 #[test]
-fn the_tolerance_is_a_tenth_of_the_period_and_at_most_ten_seconds() {
+fn an_early_call_is_due_within_a_tenth_of_the_period_but_at_most_ten_seconds() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for (period, tolerance) in [(DAY, 10 * SECOND), (MINUTE, 6 * SECOND)] {
         let job = job("tolerance").once_per(period);
         set_clock(&mut conn, Duration::ZERO);
-        ran(&job, &mut conn);
+        assert_runs(&job, &mut conn);
         set_clock(&mut conn, period - tolerance - SECOND / 1000);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(period)));
         // Only a job that is due tries to get its lock.
@@ -162,7 +162,7 @@ fn the_tolerance_is_a_tenth_of_the_period_and_at_most_ten_seconds() {
 
 /// In summer, 04:00 in Berlin is 02:00 UTC, and midnight in London is 23:00 UTC.
 #[test]
-fn a_timer_in_local_time_runs_daily_across_summer_time_if_the_offset_is_its_utc_time_in_summer() {
+fn a_local_timer_runs_daily_across_dst_changes_if_the_offset_is_its_utc_time_in_summer() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for (local, winter_zone, offset) in [(4, 1, 2 * HOUR), (24, 0, 23 * HOUR)] {
@@ -170,7 +170,7 @@ fn a_timer_in_local_time_runs_daily_across_summer_time_if_the_offset_is_its_utc_
         for (day, zone) in (0..).zip([0, 0, 1, 1, 0, 0].map(|summer| winter_zone + summer)) {
             conn.batch_execute(&format!("SET time_zone = '+0{zone}:00'")).unwrap();
             set_clock(&mut conn, day * DAY + (local - zone) * HOUR);
-            assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(day * DAY + offset));
+            assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(day * DAY + offset));
         }
     }
 }
@@ -182,12 +182,12 @@ fn a_run_that_ends_in_the_next_period_does_not_count_for_it() {
     set_clock(&mut conn, HOUR);
     let long = job.run(&mut conn, |conn| Ok::<_, JobError>(set_clock(conn, 3 * HOUR)));
     assert!(matches!(long, Ok(JobOutcome::Ran(_))));
-    assert_eq!(ran(&job, &mut conn).period.unwrap().start, time(2 * HOUR));
+    assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(2 * HOUR));
 }
 
 /// On the real clock, such short periods often end between the decision to run and the record of the start.
 #[test]
-fn the_period_in_the_ledger_is_the_one_that_the_closure_was_told() {
+fn the_recorded_start_is_within_the_period_that_the_closure_received() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("short").once_per(SECOND / 1000));
     for _ in 0..30 {
@@ -202,7 +202,7 @@ fn a_clock_set_back_across_a_boundary_repeats_no_period() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     set_clock(&mut conn, 3 * HOUR);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
     for hour in 1..5 {
         set_clock(&mut conn, hour * HOUR);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(DAY + 2 * HOUR)));
@@ -214,11 +214,11 @@ fn after_a_clock_was_years_ahead_the_next_period_runs() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly());
     set_clock(&mut conn, 1000 * DAY);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
     set_clock(&mut conn, HOUR);
     assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(2 * HOUR)));
     set_clock(&mut conn, 2 * HOUR);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
 }
 
 #[test]
@@ -226,7 +226,10 @@ fn a_period_that_is_done_takes_no_lock() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), nightly().idle_limit(HOUR).wait_for_lock(SOON));
     set_clock(&mut conn, HOUR);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
     let _held = hold_elsewhere(job.name().as_str());
-    assert_eq!(counted(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), not_before(time(2 * HOUR)))), 3);
+    assert_eq!(
+        count_round_trips(&mut conn, |conn| assert_eq!(run(&job, conn).unwrap(), not_before(time(2 * HOUR)))),
+        3
+    );
 }

@@ -8,51 +8,51 @@ use testkit::{child::Child, world::*};
 
 use crate::{
     database::*,
-    machine::{be_a_machine, go_in_turn, machine},
+    machine::{run_if_child_process, run_one_by_one, start_machine},
 };
 
 const WORK: Duration = Duration::from_millis(100);
 
-/// A process that [`machine`] started runs this test to be a machine.
+/// A process that [`start_machine`] started runs this test to be a machine.
 #[test]
-fn a_machine_alone_runs_its_job() {
-    if be_a_machine().is_some() {
+fn a_single_machine_runs_its_job() {
+    if run_if_child_process().is_some() {
         return;
     }
     let (database, job) = (database_with_ledger(), job("alone"));
-    let mut machine = machine(&database, &job, WORK);
+    let mut machine = start_machine(&database, &job, WORK);
     machine.go();
     assert_eq!([machine.hear(), machine.hear()], ["working", "ran"]);
 }
 
 #[test]
-fn of_three_machines_that_fire_at_the_same_moment_one_runs_the_job() {
+fn only_one_of_three_simultaneous_machines_runs_the_job() {
     let (database, job) = (database_with_ledger(), job("three"));
-    let mut machines: Vec<_> = (0..3).map(|_| machine(&database, &job, WORK)).collect();
+    let mut machines: Vec<_> = (0..3).map(|_| start_machine(&database, &job, WORK)).collect();
     machines.iter_mut().for_each(Child::go);
-    let mut said: Vec<_> = machines.iter_mut().map(Child::hear).collect();
-    said.sort();
-    assert!(said[2] == "working" && said[..2].iter().all(|said| said != "working"), "{said:?}");
+    let mut output: Vec<_> = machines.iter_mut().map(Child::hear).collect();
+    output.sort();
+    assert!(output[2] == "working" && output[..2].iter().all(|output| output != "working"), "{output:?}");
     wait_until("the job to end", || matches!(database.status(&job).state, JobState::Succeeded { .. }));
     assert_eq!(database.status(&job).runs, 1);
 }
 
 /// Mutual exclusion alone would run it three times here.
 #[test]
-fn of_three_machines_that_fire_one_after_the_other_one_runs_the_job() {
+fn only_the_first_of_three_consecutive_machines_runs_the_job() {
     let (database, job) = (database_with_ledger(), job("in_turn"));
-    let mut machines: Vec<_> = (0..3).map(|_| machine(&database, &job, Duration::ZERO)).collect();
-    assert_eq!(go_in_turn(&mut machines), ["working", "ran", "not due", "not due"]);
+    let mut machines: Vec<_> = (0..3).map(|_| start_machine(&database, &job, Duration::ZERO)).collect();
+    assert_eq!(run_one_by_one(&mut machines), ["working", "ran", "not due", "not due"]);
     assert_eq!(database.status(&job).runs, 1);
 }
 
 #[test]
 fn a_run_whose_process_is_killed_shows_as_abandoned_and_is_due_at_once() {
     let (database, job) = (database_with_ledger(), job("killed"));
-    let mut first = machine(&database, &job, NEVER);
+    let mut first = start_machine(&database, &job, NEVER);
     first.go();
     assert_eq!(first.hear(), "working");
-    let mut other = machine(&database, &job, Duration::ZERO);
+    let mut other = start_machine(&database, &job, Duration::ZERO);
     assert_eq!(database.status(&job).state, JobState::Running);
 
     let process_id = first.id();

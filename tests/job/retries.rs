@@ -31,12 +31,12 @@ fn the_backoff_doubles_up_to_its_limit_and_the_next_period_starts_afresh() {
 }
 
 #[test]
-fn a_backoff_does_not_reach_into_the_next_period() {
+fn a_backoff_does_not_delay_the_next_period() {
     assert_eq!(attempts(&job("long").once_per(5 * MINUTE).retry_backoff(DAY, DAY), 6), [(0, 1), (5, 1)]);
 }
 
 #[test]
-fn after_the_last_attempt_a_key_is_given_up_and_an_interval_must_pass() {
+fn after_the_last_attempt_a_key_is_given_up_and_an_interval_job_waits_for_its_interval() {
     let job = job("maximum").retry_backoff(MINUTE, HOUR).max_attempts(2);
     assert_eq!(attempts(&job.clone().once_for(1), 9), [(0, 1), (1, 2)]);
     assert_eq!(attempts(&job.clone().once_for(1).lock_per_key(), 9), [(0, 1), (1, 2)]);
@@ -57,7 +57,7 @@ fn the_backoff_counts_from_the_end_of_the_failed_run() {
 }
 
 #[test]
-fn a_killed_run_is_an_attempt_and_a_failure() {
+fn a_killed_run_counts_as_an_attempt_and_as_a_failure() {
     let database = database_with_ledger();
     for all_keys in [job("killed"), job("killed").lock_per_key()] {
         let job = all_keys.clone().once_for(1).max_attempts(2);
@@ -73,19 +73,19 @@ fn a_killed_run_is_an_attempt_and_a_failure() {
 fn the_status_has_the_last_success_and_the_failures_since() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("health").at_most_every(HOUR));
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     assert_eq!(database.health(&job), (None, 1));
     let success = set_clock(&mut conn, HOUR);
-    ran(&job, &mut conn);
+    assert_runs(&job, &mut conn);
     assert_eq!(database.health(&job), (Some(success), 0));
     let now = set_clock(&mut conn, DAY);
     for failures in 1..=3 {
-        fail(&job, &mut conn);
+        run_and_fail(&job, &mut conn);
         assert_eq!(database.health(&job), (Some(success), failures));
     }
     assert_eq!(read_ledger(&mut conn).unwrap()[0].status, database.status(&job));
     assert_eq!(server_time(&mut conn), Ok(now));
-    during(&job, &database, || assert_eq!(database.health(&job), (Some(success), 3)));
+    during_run(&job, &database, || assert_eq!(database.health(&job), (Some(success), 3)));
     assert_eq!(database.health(&job).1, 0);
 }
 

@@ -37,29 +37,29 @@ fn settings() -> impl Iterator<Item = &'static str> {
 
 /// With a name, a key and an error that `latin1` can't hold.
 #[test]
-fn a_job_is_the_same_whatever_the_session_is_set_to() {
+fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
     const ERROR: &str = "kein Papier in Fach é店🔒";
 
     let (database, name) = (database_with_ledger(), fresh("odd"));
     for (number, setting) in settings().enumerate() {
-        let (mut odd, mut usual) = (database.connect(), database.connect());
-        odd.batch_execute(setting).unwrap();
+        let (mut configured, mut usual) = (database.connect(), database.connect());
+        configured.batch_execute(setting).unwrap();
         let job = SingletonJob::new(format!("{name}{number}é店")).unwrap().at_most_every(HOUR).once_for("clé店");
-        let outcome: Result<JobOutcome<()>, Box<dyn std::error::Error>> = job.run(&mut odd, |odd| {
-            for conn in [odd, &mut usual] {
+        let outcome: Result<JobOutcome<()>, Box<dyn std::error::Error>> = job.run(&mut configured, |configured| {
+            for conn in [configured, &mut usual] {
                 let state = job.status(conn)?.map(|last| last.state);
                 assert_eq!(state, Some(JobState::Running), "{setting}");
             }
             Err(ERROR.into())
         });
         assert_eq!(outcome.unwrap_err().to_string(), ERROR, "{setting}");
-        for conn in [&mut odd, &mut usual] {
+        for conn in [&mut configured, &mut usual] {
             let Some(last) = job.status(conn).unwrap() else { panic!("{setting}: no run") };
             let JobState::Failed { error, .. } = last.state else { panic!("{setting}: {:?}", last.state) };
             assert_eq!((last.host, &*error), (host(), ERROR), "{setting}");
         }
-        assert_eq!(run(&job, &mut odd).unwrap(), RAN, "{setting}: again, for it has failed");
-        for conn in [&mut odd, &mut usual] {
+        assert_eq!(run(&job, &mut configured).unwrap(), RAN, "{setting}: again, for it has failed");
+        for conn in [&mut configured, &mut usual] {
             assert_eq!(run(&job, conn).unwrap(), NEVER_AGAIN, "{setting}");
             let other_key = run(&job.clone().once_for("b"), conn).unwrap();
             assert!(matches!(other_key, JobOutcome::NotDue { next: Some(_) }), "{setting}: {other_key:?}");
@@ -69,7 +69,7 @@ fn a_job_is_the_same_whatever_the_session_is_set_to() {
 
 /// What is not recorded would be taken for abandoned, and be due at once.
 #[test]
-fn a_failure_keeps_its_slot_whatever_the_text_of_its_error() {
+fn a_failure_is_recorded_even_if_the_sessions_character_set_cannot_encode_its_text() {
     let (database, job) = (database_with_ledger(), job("keeps").at_most_every(HOUR).no_retry_after_failure());
     let mut conn = database.connect();
     conn.batch_execute("SET NAMES latin1").unwrap();
@@ -81,7 +81,7 @@ fn a_failure_keeps_its_slot_whatever_the_text_of_its_error() {
 
 /// As of whose beginning it would seem that the job has not run.
 #[test]
-fn what_others_have_run_is_seen_in_a_transaction_that_raw_sql_has_begun_before() {
+fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction() {
     let database = database_with_ledger();
     let newer_rows_are_errors = "SET /*M!100618 innodb_snapshot_isolation = 1, */ @unused = 1; BEGIN";
     for begin in ["BEGIN", "SET autocommit = 0", newer_rows_are_errors] {
@@ -115,7 +115,7 @@ fn jobs_in_test_transactions_do_not_wait_for_each_other() {
 
 /// The server would leave out every row.
 #[test]
-fn the_status_is_told_in_a_session_that_asks_for_no_rows() {
+fn status_works_with_sql_select_limit_zero() {
     let (database, job) = (database_with_ledger(), job("no_rows").at_most_every(HOUR));
     let mut conn = database.connect();
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);

@@ -130,7 +130,7 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
         random: Rng::with_seed(seed),
     };
     let nightly = job.clone().once_per(DAY).retry_backoff(5 * MINUTE, HOUR).max_attempts(MAX_ATTEMPTS as u32);
-    let (mut offset, mut total, mut failures, mut is_given_up, mut lost_keys) = (2 * HOUR, 0, 0, false, Vec::new());
+    let (mut offset, mut total, mut failures, mut is_given_up, mut key_alarms) = (2 * HOUR, 0, 0, false, Vec::new());
     for day in 1..=days {
         let mut ends = Vec::new();
         for after in [Duration::ZERO, HOUR, 12 * HOUR, DAY - MINUTE] {
@@ -139,7 +139,7 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
             }
             let start = day * DAY + offset;
             if total > 0 && site.random.u8(..10) == 0 {
-                lost_keys.extend(site.backfill(job, start + after));
+                key_alarms.extend(site.backfill(job, start + after));
             }
             let Some((runs, end)) = site.tick(&nightly.clone().offset(offset), start + after) else { continue };
             let is_due = !ends.contains(&End::Success) && ends.len() < MAX_ATTEMPTS;
@@ -160,7 +160,7 @@ fn simulate(job: &SingletonJob, seed: u64, days: u32) {
         assert_eq!(recorded.unwrap_or_default(), (total, failures), "day {day}");
         let raised = alarms(&mut monitor, job, DAY).unwrap().into_iter().filter(|alarm| alarm.contains("given up"));
         let expected =
-            lost_keys.iter().map(String::as_str).chain(is_given_up.then_some("its last period was given up"));
+            key_alarms.iter().map(String::as_str).chain(is_given_up.then_some("its last period was given up"));
         assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected), "day {day}");
     }
 }
@@ -176,13 +176,13 @@ fn simulate_both_sites(days: u32) {
 }
 
 #[test]
-fn each_period_runs_once_and_never_early_and_all_that_is_given_up_raises_the_monitor() {
+fn each_period_runs_once_and_never_early_and_the_monitor_reports_whatever_is_given_up() {
     simulate_both_sites(15);
 }
 
 mod slow {
     #[test]
-    fn the_same_holds_for_ninety_days() {
+    fn each_period_runs_once_and_never_early_for_ninety_days() {
         super::simulate_both_sites(90);
     }
 }

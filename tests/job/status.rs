@@ -11,7 +11,7 @@ use testkit::world::*;
 use crate::database::*;
 
 #[test]
-fn of_a_job_that_never_ran_there_is_none() {
+fn a_job_that_never_ran_has_no_status() {
     let database = database_with_ledger();
     let job = job("never").at_most_every(HOUR);
     assert_eq!(job.status(&mut database.connect()).unwrap(), None);
@@ -19,7 +19,7 @@ fn of_a_job_that_never_ran_there_is_none() {
 }
 
 #[test]
-fn a_run_is_on_record_before_its_work_begins_with_who_runs_it() {
+fn a_run_is_recorded_with_its_host_process_and_session_before_the_closure_starts() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("running").at_most_every(HOUR));
     let own = id(&mut conn);
@@ -31,7 +31,7 @@ fn a_run_is_on_record_before_its_work_begins_with_who_runs_it() {
 }
 
 #[test]
-fn the_end_of_a_run_is_on_record_and_not_before_its_start() {
+fn the_status_has_the_start_and_end_times_of_the_run() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("ended").at_most_every(HOUR));
     let start = set_clock(&mut conn, HOUR);
@@ -50,7 +50,7 @@ fn the_end_of_a_run_is_on_record_and_not_before_its_start() {
 fn a_run_that_succeeds_after_one_that_failed_has_no_error() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("recovers").at_most_every(HOUR));
-    fail(&job, &mut conn);
+    run_and_fail(&job, &mut conn);
     let errors = "SELECT COUNT(error) AS number FROM named_lock_ledger";
     let inside = job.run(&mut conn, |conn| Ok::<_, JobError>((database.status(&job).state, number(conn, errors))));
     assert_eq!(inside.unwrap(), JobOutcome::Ran((JobState::Running, Some(0))));
@@ -60,11 +60,11 @@ fn a_run_that_succeeds_after_one_that_failed_has_no_error() {
 }
 
 #[test]
-fn without_a_key_it_is_that_of_the_last_run_for_any_key() {
+fn the_status_without_a_key_shows_the_last_run_for_any_key() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("any"));
     assert_eq!(run(&job.clone().once_for("a"), &mut conn).unwrap(), RAN);
-    fail(&job.clone().once_for("b"), &mut conn);
+    run_and_fail(&job.clone().once_for("b"), &mut conn);
     let any = database.status(&job);
     assert!(matches!(any.state, JobState::Failed { .. }), "{any:?}");
     assert_eq!(any.runs, 2);
@@ -75,7 +75,7 @@ fn without_a_key_it_is_that_of_the_last_run_for_any_key() {
 
 /// As one does that looks whether the job is due.
 #[test]
-fn an_abandoned_run_is_none_that_runs_while_another_session_holds_the_lock() {
+fn an_abandoned_run_stays_abandoned_while_another_session_holds_the_lock() {
     let database = database_with_ledger();
     let job = job("looking").at_most_every(HOUR);
     abandon(&job, &database);
@@ -86,7 +86,7 @@ fn an_abandoned_run_is_none_that_runs_while_another_session_holds_the_lock() {
 
 /// Sessions have the same ids again after a restart of the server.
 #[test]
-fn an_abandoned_run_is_none_that_runs_while_a_session_with_its_id_runs_the_job_for_another_key() {
+fn an_abandoned_run_stays_abandoned_while_a_session_with_the_same_id_runs_another_key() {
     let database = database_with_ledger();
     let (mut conn, job) = (database.connect(), job("same_id"));
     let [a, b] = ["a", "b"].map(|key| job.clone().once_for(key));
@@ -98,7 +98,7 @@ fn an_abandoned_run_is_none_that_runs_while_a_session_with_its_id_runs_the_job_f
 
 /// Here between two looks; on a server also within one, since the row is older than what is said of the lock.
 #[test]
-fn a_run_that_ends_while_its_state_is_read_is_not_called_abandoned() {
+fn a_run_that_ends_while_its_status_is_read_is_not_reported_as_abandoned() {
     let database = database_with_ledger();
     let job = job("ends").at_most_every(HOUR);
     abandon(&job, &database);

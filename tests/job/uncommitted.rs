@@ -20,47 +20,47 @@ use testkit::{
 
 use crate::{
     database::*,
-    machine::{go_in_turn, machine_at},
+    machine::{run_one_by_one, start_machine_at},
 };
 
-fn uncommitted(database: &Database) -> DbConnection {
+fn connect_without_autocommit(database: &Database) -> DbConnection {
     let mut conn = database.connect();
     conn.batch_execute("SET autocommit = 0").unwrap();
     conn
 }
 
-fn with_table(database: &Database) {
+fn create_table(database: &Database) {
     database.connect().batch_execute("CREATE TABLE written (id INT)").unwrap();
 }
 
-fn written(database: &Database) -> Option<i64> {
+fn committed_rows(database: &Database) -> Option<i64> {
     number(&mut database.connect(), "SELECT COUNT(*) AS number FROM written")
 }
 
 #[test]
 fn a_job_for_a_key_runs_once_in_sessions_without_autocommit() {
     let (database, job) = (database_with_ledger(), job("off").once_for(7));
-    let outcomes = [(); 3].map(|()| run(&job, &mut uncommitted(&database)).unwrap());
+    let outcomes = [(); 3].map(|()| run(&job, &mut connect_without_autocommit(&database)).unwrap());
     assert_eq!(outcomes, [RAN, NEVER_AGAIN, NEVER_AGAIN]);
     assert_eq!(database.status(&job).runs, 1);
 }
 
 #[test]
-fn of_three_machines_on_a_server_without_autocommit_one_runs_the_job() {
+fn on_a_server_without_autocommit_only_one_of_three_machines_runs_the_job() {
     let server = Server::start(server().product()).expect("a server");
     let mut conn = DbConnection::establish(server.url()).expect("a connection");
     conn.batch_execute(UP).expect("the migration");
     conn.batch_execute("SET GLOBAL autocommit = 0").expect("a setting");
     let job = job("global");
-    let mut machines = [(); 3].map(|()| machine_at(server.url(), &job, Duration::ZERO));
-    assert_eq!(go_in_turn(&mut machines), ["working", "ran", "not due", "not due"]);
+    let mut machines = [(); 3].map(|()| start_machine_at(server.url(), &job, Duration::ZERO));
+    assert_eq!(run_one_by_one(&mut machines), ["working", "ran", "not due", "not due"]);
 }
 
 /// Rows that stay locked would let the other one wait until `innodb_lock_wait_timeout`.
 #[test]
 fn a_session_without_autocommit_locks_no_row_of_the_ledger_when_the_job_is_not_due() {
     let (database, job) = (database_with_ledger(), job("not_due"));
-    let mut waiting = uncommitted(&database);
+    let mut waiting = connect_without_autocommit(&database);
     waiting.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE").unwrap();
     let hourly = job.clone().at_most_every(HOUR);
     assert_eq!(run(&hourly, &mut waiting).unwrap(), RAN);
@@ -71,9 +71,9 @@ fn a_session_without_autocommit_locks_no_row_of_the_ledger_when_the_job_is_not_d
 }
 
 #[test]
-fn what_work_that_succeeds_leaves_uncommitted_is_committed_with_its_end() {
+fn uncommitted_writes_of_a_successful_closure_are_committed_with_the_end_of_the_run() {
     let database = database_with_ledger();
-    with_table(&database);
+    create_table(&database);
     for (runs, before) in [(1, "BEGIN"), (2, "SET autocommit = 0")] {
         let (mut conn, job) = (database.connect(), job("left").at_most_every(HOUR));
         let outcome = job.run(&mut conn, |conn| {
@@ -84,14 +84,14 @@ fn what_work_that_succeeds_leaves_uncommitted_is_committed_with_its_end() {
         drop(conn);
         assert_eq!(outcome.unwrap(), RAN, "{before}");
         assert!(matches!(database.status(&job).state, JobState::Succeeded { .. }), "{before}");
-        assert_eq!(written(&database), Some(runs), "{before}");
+        assert_eq!(committed_rows(&database), Some(runs), "{before}");
     }
 }
 
 #[test]
-fn what_work_that_fails_leaves_uncommitted_is_rolled_back_and_the_failure_is_recorded() {
+fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_recorded() {
     let database = database_with_ledger();
-    with_table(&database);
+    create_table(&database);
     let leave = |conn: &mut DbConnection, before: &str| {
         conn.batch_execute(before).and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
     };
@@ -114,17 +114,17 @@ fn what_work_that_fails_leaves_uncommitted_is_rolled_back_and_the_failure_is_rec
         for job in [failing, panicking] {
             assert!(matches!(database.status(&job).state, JobState::Failed { .. }), "{before}: {job:?}");
         }
-        assert_eq!(written(&database), Some(0), "{before}");
+        assert_eq!(committed_rows(&database), Some(0), "{before}");
     }
 }
 
 /// Another session keeps the ledger's row locked. The next `BEGIN` on the connection would commit what the closure has
 /// written.
 #[test]
-fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
+fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded() {
     let database = database_with_ledger();
     let pool = database.pool_of_one();
-    with_table(&database);
+    create_table(&database);
     for succeeds in [true, false] {
         let (mut conn, mut other, job) = (pool.get().unwrap(), database.connect(), job("locked").at_most_every(HOUR));
         conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").unwrap();
@@ -135,7 +135,7 @@ fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
         });
         assert_eq!(matches!(outcome, Err(JobError::NotRecorded { .. })), succeeds, "{outcome:?}");
         conn.transaction(|_| QueryResult::Ok(())).unwrap();
-        assert_eq!(written(&database), Some(0), "{outcome:?}");
+        assert_eq!(committed_rows(&database), Some(0), "{outcome:?}");
         // The server may end a closed session only after the next round's wait for its row locks has timed out.
         other.batch_execute("ROLLBACK").unwrap();
     }
@@ -143,9 +143,9 @@ fn a_run_whose_end_can_not_be_recorded_leaves_nothing_uncommitted() {
 
 /// The ledger is not found in the other database, so the rollback before the record of the failure is never sent.
 #[test]
-fn a_panic_that_can_not_be_recorded_leaves_nothing_uncommitted() {
+fn uncommitted_writes_are_rolled_back_if_a_panic_cannot_be_recorded() {
     let (database, job) = (database_with_ledger(), job("unrecorded").at_most_every(HOUR));
-    with_table(&database);
+    create_table(&database);
     let mut conn = database.connect();
     let panics = || {
         job.run(&mut conn, |conn| -> Result<(), JobError> {
@@ -155,7 +155,7 @@ fn a_panic_that_can_not_be_recorded_leaves_nothing_uncommitted() {
     };
     assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
     conn.batch_execute("COMMIT").unwrap();
-    assert_eq!(written(&database), Some(0));
+    assert_eq!(committed_rows(&database), Some(0));
 }
 
 /// An open transaction would block the next migration of the ledger, and all jobs behind that.
@@ -166,9 +166,9 @@ fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
         let lock = "SET lock_wait_timeout = 1; LOCK TABLES named_lock_ledger WRITE; UNLOCK TABLES";
         assert_eq!(database.connect().batch_execute(lock), Ok(()), "after {call}");
     };
-    during(&job, &database, || {
+    during_run(&job, &database, || {
         let (mut conn, mut reader) =
-            (uncommitted(&database), database.connect_with_grants(&["SELECT ON named_lock_ledger"]));
+            (connect_without_autocommit(&database), database.connect_with_grants(&["SELECT ON named_lock_ledger"]));
         assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
         assert_none_is_open("a busy run");
         assert_eq!(job.remove_keys_older_than(&mut conn, DAY).unwrap(), 0);
@@ -195,20 +195,20 @@ fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
 }
 
 #[test]
-fn a_transaction_that_raw_sql_has_begun_before_is_committed_before_the_work() {
+fn an_open_raw_transaction_is_committed_before_the_closure_starts() {
     let (database, job) = (database_with_ledger(), job("before").at_most_every(HOUR));
-    with_table(&database);
+    create_table(&database);
     let mut conn = database.connect();
     conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
-    let outcome = job.run(&mut conn, |_| Ok::<_, JobError>((written(&database), database.status(&job).state)));
+    let outcome = job.run(&mut conn, |_| Ok::<_, JobError>((committed_rows(&database), database.status(&job).state)));
     assert_eq!(outcome.unwrap(), JobOutcome::Ran((Some(1), JobState::Running)));
 }
 
 /// Not that connection's own transaction: the closure has swapped it in.
 #[test]
-fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back() {
+fn a_failed_run_does_not_roll_back_a_connection_that_the_closure_swapped_in() {
     let (database, job) = (database_with_ledger(), job("swapped_in").at_most_every(HOUR));
-    with_table(&database);
+    create_table(&database);
     let (mut conn, mut other) = (database.connect(), database.connect());
     other.batch_execute("BEGIN").and_then(|()| other.batch_execute("INSERT INTO written VALUES (1)")).unwrap();
     let outcome = job.run(&mut conn, |conn| {
@@ -217,13 +217,13 @@ fn the_transaction_of_a_connection_that_failing_work_swaps_in_is_not_rolled_back
     });
     assert!(outcome.is_err(), "{outcome:?}");
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM written"), Some(1));
-    assert_eq!(written(&database), Some(0));
+    assert_eq!(committed_rows(&database), Some(0));
 }
 
 /// A commit that waits for a backup and is killed may have been a rollback. On a server of its own, since all others
 /// wait, too.
 #[test]
-fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_reported_as_run() {
+fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows() {
     let server = Server::start(server().product()).expect("a server");
     let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut backup, mut observer) = (connect(), connect(), connect());
@@ -269,9 +269,9 @@ fn what_the_work_left_uncommitted_is_there_exactly_if_the_job_is_reported_as_run
 
 /// Also if nobody tells which error it was.
 #[test]
-fn a_job_whose_end_meets_a_deadlock_has_lost_what_it_wrote_and_is_not_reported_as_run() {
+fn a_deadlock_while_recording_the_end_returns_not_recorded() {
     let database = database_with_ledger();
-    end_in_deadlock(&database, &mut database.connect());
+    assert_deadlock_returns_not_recorded(&database, &mut database.connect());
 }
 
 #[cfg(feature = "async")]
@@ -281,15 +281,15 @@ fn a_deadlock_at_the_end_of_a_job_is_also_noticed_on_an_async_wrapper() {
     use testkit::backend::AsyncDbConnection;
 
     let database = database_with_ledger();
-    end_in_deadlock(
+    assert_deadlock_returns_not_recorded(
         &database,
         &mut AsyncConnectionWrapper::<AsyncDbConnection>::establish(&database.tcp_url()).unwrap(),
     );
 }
 
-fn end_in_deadlock<C: NamedLockConnection<Db>>(database: &Database, conn: &mut C) {
+fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &Database, conn: &mut C) {
     let job = job("deadlock").at_most_every(HOUR);
-    with_table(database);
+    create_table(database);
     let mut other = database.connect();
     other.batch_execute("INSERT INTO written VALUES (1); CREATE TABLE more (id INT)").unwrap();
     let outcome = thread::scope(|scope| {
@@ -310,9 +310,9 @@ fn end_in_deadlock<C: NamedLockConnection<Db>>(database: &Database, conn: &mut C
 
 /// In none of these, the server lets the ledger be written.
 #[test]
-fn an_end_that_the_session_can_not_write_any_more_is_not_recorded_and_told() {
+fn a_closure_that_leaves_its_session_unable_to_write_the_ledger_gets_not_recorded() {
     let database = database_with_ledger();
-    with_table(&database);
+    create_table(&database);
     let xa = fresh("xa");
     let xa = format!("XA START '{xa}'; INSERT INTO written VALUES (1); XA END '{xa}'");
     for left in [

@@ -11,14 +11,14 @@ fn entries(database: &Database) -> Vec<LedgerEntry> {
 }
 
 #[test]
-fn it_is_the_last_run_of_each_job_and_of_each_key_as_their_status_says_it() {
+fn read_ledger_returns_the_status_of_each_job_and_each_key() {
     let database = database_with_ledger();
     assert_eq!(entries(&database), []);
     let mut conn = database.connect();
     let named = |name: &str| SingletonJob::new(name).expect("a valid name");
     let (abandoned, failed, succeeded) = (job("1 abandoned").at_most_every(HOUR), job("2 failed"), named("3 clé店"));
     abandon(&abandoned, &database);
-    fail(&failed.clone().once_for("a"), &mut conn);
+    run_and_fail(&failed.clone().once_for("a"), &mut conn);
     assert_eq!(run(&failed.clone().once_for("b"), &mut conn).unwrap(), RAN);
     assert_eq!(run(&succeeded.clone().once_for("clé店"), &mut conn).unwrap(), RAN);
 
@@ -40,7 +40,7 @@ fn it_is_the_last_run_of_each_job_and_of_each_key_as_their_status_says_it() {
 }
 
 #[test]
-fn a_run_that_goes_on_is_running_for_the_job_and_for_its_key() {
+fn a_run_in_progress_shows_as_running_for_the_job_and_for_its_key() {
     let database = database_with_ledger();
     let job = job("running").once_for(1);
     let inside = job.run(&mut database.connect(), |_| Ok::<_, JobError>(entries(&database)));
@@ -50,7 +50,7 @@ fn a_run_that_goes_on_is_running_for_the_job_and_for_its_key() {
 }
 
 #[test]
-fn it_is_whole_whatever_limit_the_session_has_and_also_after_an_interruption() {
+fn read_ledger_returns_all_rows_despite_sql_select_limit_or_an_interruption() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for number in 0..3 {
@@ -67,7 +67,7 @@ fn it_is_whole_whatever_limit_the_session_has_and_also_after_an_interruption() {
 }
 
 #[test]
-fn a_name_that_was_written_there_by_hand_and_is_none_is_shown_too() {
+fn read_ledger_includes_hand_written_rows_with_invalid_names() {
     let database = database_with_ledger();
     let insert = "INSERT INTO named_lock_ledger
          (job, job_key, runs, started_at, counts_from, ended_at, error, host, process_id, connection_id) VALUES
@@ -81,7 +81,7 @@ fn a_name_that_was_written_there_by_hand_and_is_none_is_shown_too() {
 }
 
 #[test]
-fn without_the_table_the_error_says_so() {
+fn without_the_table_read_ledger_returns_no_table() {
     let database = database();
     let error = read_ledger(&mut database.connect()).unwrap_err();
     assert!(matches!(error, LedgerError::NoTable { .. }), "{error:?}");

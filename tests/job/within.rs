@@ -40,7 +40,7 @@ fn the_closure_gets_the_value_whose_connection_holds_the_lock() {
 }
 
 #[test]
-fn a_panic_an_open_transaction_and_a_swapped_connection_are_no_success_and_free_the_lock() {
+fn a_panic_an_open_transaction_or_a_swapped_connection_fails_the_run_and_frees_the_lock() {
     let (database, job) = (database_with_ledger(), job("within").once_for(1));
     let mut shop = shop(&database);
     catch_unwind(AssertUnwindSafe(|| within(&job, &mut shop, |_| panic_on_purpose()))).unwrap_err();

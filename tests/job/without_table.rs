@@ -12,7 +12,7 @@ use testkit::world::*;
 use crate::database::*;
 
 #[test]
-fn it_runs_as_often_as_it_is_asked_to() {
+fn a_job_without_a_ledger_runs_on_every_call() {
     let (mut conn, job) = (database().connect(), job("plain"));
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
@@ -20,7 +20,7 @@ fn it_runs_as_often_as_it_is_asked_to() {
 }
 
 #[test]
-fn it_is_skipped_without_waiting_while_it_runs_elsewhere() {
+fn a_job_that_runs_elsewhere_is_skipped_without_waiting() {
     let (mut here, mut there, job) = (connect(), connect(), job("plain_busy"));
     let elsewhere = id(&mut there);
     let start = Instant::now();
@@ -31,7 +31,7 @@ fn it_is_skipped_without_waiting_while_it_runs_elsewhere() {
 }
 
 #[test]
-fn its_error_comes_back_unchanged() {
+fn the_closures_error_is_returned_unchanged() {
     let outcome = job("plain_error").run(&mut connect(), |_| Err::<(), _>(diesel::result::Error::NotFound));
     assert_eq!(outcome.unwrap_err(), diesel::result::Error::NotFound);
 }
@@ -47,7 +47,7 @@ fn a_lost_lock_is_an_error() {
 }
 
 #[test]
-fn inside_its_own_work_it_is_refused() {
+fn a_nested_run_of_the_same_job_is_refused() {
     let (mut conn, job) = (connect(), job("plain_nested"));
     let outcome = job.run(&mut conn, |conn| run(&job, conn));
     assert!(matches!(outcome, Err(JobError::Lock(NamedLockError::AlreadyHeld { .. }))), "{outcome:?}");

@@ -42,12 +42,13 @@ fn one_candidate_leads_and_the_others_learn_its_session() {
 }
 
 /// The next leader, once `end` has ended this one's leadership.
-fn next_after(name: &str, leader: Leader, end: impl FnOnce(Leader)) {
+fn assert_hands_over(name: &str, leader: Leader, end: impl FnOnce(Leader)) {
     thread::scope(|scope| {
-        let (tell, told) = mpsc::channel();
-        let next = telling(server().url(), name, move |session| tell.send(session).unwrap()).longest_pause(SOON);
+        let (report, reports) = mpsc::channel();
+        let next =
+            reporting_candidate(server().url(), name, move |session| report.send(session).unwrap()).longest_pause(SOON);
         let next = scope.spawn(move || next.campaign(SOON).unwrap());
-        wait_until_waiting(told.recv().unwrap());
+        wait_until_waiting(reports.recv().unwrap());
         assert!(leader.is_leader());
         let start = Instant::now();
         end(leader);
@@ -61,14 +62,14 @@ fn next_after(name: &str, leader: Leader, end: impl FnOnce(Leader)) {
 #[test]
 fn a_leader_that_resigns_hands_over_to_the_candidate_that_waits() {
     let name = fresh("resigns");
-    next_after(&name, elected(&name), |leader| leader.resign().unwrap());
+    assert_hands_over(&name, elected(&name), |leader| leader.resign().unwrap());
 }
 
 #[test]
-fn a_leader_that_is_dropped_hands_over_also_by_a_panic() {
+fn a_leader_that_is_dropped_hands_over_even_during_a_panic() {
     let name = fresh("dropped");
-    next_after(&name, elected(&name), drop);
-    next_after(&name, elected(&name), |leader| {
+    assert_hands_over(&name, elected(&name), drop);
+    assert_hands_over(&name, elected(&name), |leader| {
         let unwound = catch_unwind(AssertUnwindSafe(|| {
             let _leader = leader;
             panic_on_purpose();
@@ -97,28 +98,29 @@ fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
 }
 
 #[test]
-fn a_campaign_continues_while_there_is_no_connection() {
+fn a_campaign_retries_failed_connection_attempts_until_its_timeout() {
     let (name, attempts) = (fresh("no_connection"), Arc::new(AtomicU32::new(0)));
     // The server starts here, because a campaign limits the time for connecting.
-    let (counted, url) = (attempts.clone(), server().url());
-    let election = with_connections(&name, move || match counted.fetch_add(1, Ordering::Relaxed) {
+    let (counter, url) = (attempts.clone(), server().url());
+    let election = candidate_with_connector(&name, move || match counter.fetch_add(1, Ordering::Relaxed) {
         // Nobody listens there.
         0..3 => DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")),
         _ => DbConnection::establish(url),
     });
     election.campaign(SOON).unwrap().resign().unwrap();
     assert_eq!(attempts.load(Ordering::Relaxed), 4);
-    let nowhere =
-        with_connections(&name, || DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")));
+    let nowhere = candidate_with_connector(&name, || {
+        DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere"))
+    });
     let refused = nowhere.campaign(Duration::from_millis(100)).unwrap_err();
     assert!(matches!(refused, CampaignError::NoConnection(_)), "{refused:?}");
 }
 
 #[test]
-fn a_campaign_pauses_between_its_attempts_but_no_longer_than_it_may() {
+fn a_campaign_pauses_between_attempts_for_at_most_longest_pause() {
     let attempts = Arc::new(AtomicU32::new(0));
-    let counted = attempts.clone();
-    let election = with_connections(&fresh("pauses"), move || match counted.fetch_add(1, Ordering::Relaxed) {
+    let counter = attempts.clone();
+    let election = candidate_with_connector(&fresh("pauses"), move || match counter.fetch_add(1, Ordering::Relaxed) {
         ..FAILED_ATTEMPTS => Err(ConnectionError::BadConnection("refused".into())),
         _ => Ok(connect()),
     });
@@ -130,11 +132,11 @@ fn a_campaign_pauses_between_its_attempts_but_no_longer_than_it_may() {
 
 #[test]
 fn a_candidate_that_loses_the_lock_while_it_waits_for_the_old_leader_campaigns_again() {
-    let (name, (tell, told)) = (fresh("killed_early"), mpsc::channel());
-    let election = telling(server().url(), &name, move |session| tell.send(session).unwrap());
+    let (name, (report, reports)) = (fresh("killed_early"), mpsc::channel());
+    let election = reporting_candidate(server().url(), &name, move |session| report.send(session).unwrap());
     let election = election.idle_limit(Duration::from_secs(6)).wait_for_old_leader();
     let leader = thread::spawn(move || election.campaign(PATIENCE).unwrap());
-    let (first, mut observer) = (told.recv().unwrap(), connect());
+    let (first, mut observer) = (reports.recv().unwrap(), connect());
     let is_idle = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {first} AND TIME > 0", process_list());
     wait_until("the pause between two pings", || holder(&name).is_some() && number(&mut observer, &is_idle) == Some(1));
     kill(first);
@@ -142,16 +144,16 @@ fn a_candidate_that_loses_the_lock_while_it_waits_for_the_old_leader_campaigns_a
 }
 
 #[test]
-fn a_candidate_whose_session_is_killed_while_it_waits_asks_again() {
-    let (name, (tell, told)) = (fresh("killed_waiting"), mpsc::channel());
+fn a_candidate_whose_session_is_killed_while_it_waits_reconnects_and_waits_again() {
+    let (name, (report, reports)) = (fresh("killed_waiting"), mpsc::channel());
     let leader = elected(&name);
-    let next = telling(server().url(), &name, move |session| tell.send(session).unwrap());
+    let next = reporting_candidate(server().url(), &name, move |session| report.send(session).unwrap());
     thread::scope(|scope| {
         let next = scope.spawn(move || next.campaign(SOON).unwrap());
-        let first = told.recv().unwrap();
+        let first = reports.recv().unwrap();
         wait_until_waiting(first);
         kill(first);
-        let second = told.recv().unwrap();
+        let second = reports.recv().unwrap();
         wait_until_waiting(second);
         leader.resign().unwrap();
         assert_eq!(next.join().unwrap().connection_id().get(), second);
@@ -161,14 +163,15 @@ fn a_candidate_whose_session_is_killed_while_it_waits_asks_again() {
 
 /// A firewall would forget its connection, and nobody would ever lead.
 #[test]
-fn a_candidate_that_waits_is_never_silent_for_long() {
+fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection() {
     let name = fresh("patient");
     let leader = elected(&name);
-    let (tell, told) = mpsc::channel();
-    let patient = telling(server().url(), &name, move |session| tell.send(session).unwrap()).idle_limit(SHORT_LIMIT);
+    let (report, reports) = mpsc::channel();
+    let patient = reporting_candidate(server().url(), &name, move |session| report.send(session).unwrap())
+        .idle_limit(SHORT_LIMIT);
     thread::scope(|scope| {
         let next = scope.spawn(|| patient.campaign(Duration::MAX).unwrap().connection_id().get());
-        let session = told.recv_timeout(SOON).unwrap();
+        let session = reports.recv_timeout(SOON).unwrap();
         wait_until_waiting(session);
         let first = last_statement(session);
         wait_until("the candidate to ask again", || last_statement(session) > first);
@@ -178,14 +181,14 @@ fn a_candidate_that_waits_is_never_silent_for_long() {
 }
 
 #[test]
-fn a_campaign_that_can_not_be_won_ends_at_once() {
+fn a_campaign_with_invalid_options_or_an_open_transaction_fails_at_once() {
     // The start of the server is not part of the campaign.
     server();
     let (name, start) = (fresh("in_vain"), Instant::now());
-    let unasked = with_connections(&name, || unreachable!("the limit is refused before any I/O"));
-    let refused = unasked.idle_limit(Duration::ZERO).campaign(SOON).unwrap_err();
+    let never_connects = candidate_with_connector(&name, || unreachable!("the limit is refused before any I/O"));
+    let refused = never_connects.idle_limit(Duration::ZERO).campaign(SOON).unwrap_err();
     assert!(matches!(refused, CampaignError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused:?}");
-    let in_transaction = with_connections(&name, || {
+    let in_transaction = candidate_with_connector(&name, || {
         let mut conn = DbConnection::establish(server().url())?;
         begin(&mut conn).unwrap();
         Ok(conn)
@@ -198,7 +201,7 @@ fn a_campaign_that_can_not_be_won_ends_at_once() {
 }
 
 #[test]
-fn a_campaign_ends_with_its_time() {
+fn a_campaign_times_out_while_another_candidate_leads() {
     let (name, timeout) = (fresh("in_time"), Duration::from_millis(300));
     let leader = elected(&name);
     let start = Instant::now();
@@ -207,7 +210,7 @@ fn a_campaign_ends_with_its_time() {
         thread::sleep(timeout / 2);
         Ok(connect())
     };
-    let refused = with_connections(&name, slowly).campaign(timeout).unwrap_err();
+    let refused = candidate_with_connector(&name, slowly).campaign(timeout).unwrap_err();
     let CampaignError::Lock(NamedLockError::Timeout { waited, .. }) = refused else { panic!("{refused:?}") };
     assert!(timeout <= waited && waited <= start.elapsed(), "{waited:?} of {:?}", start.elapsed());
     assert_soon_after(start);
@@ -219,7 +222,7 @@ fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
     let (name, wait_timeout) = (fresh("wait_timeout"), Duration::from_secs(9));
     // The server starts here, because a campaign limits the time for connecting.
     let url = server().url();
-    let election = with_connections(&name, move || {
+    let election = candidate_with_connector(&name, move || {
         let mut conn = DbConnection::establish(url)?;
         conn.batch_execute(&format!("SET SESSION wait_timeout = {}", wait_timeout.as_secs())).unwrap();
         Ok(conn)
@@ -230,7 +233,7 @@ fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
 }
 
 #[test]
-fn the_work_of_a_leader_is_run_and_its_value_returned() {
+fn lead_returns_the_closures_value_reports_a_loss_and_releases_the_lock() {
     let name = fresh("work");
     let election = candidate(&name);
     let led = election.lead(SOON, |leader| (leader.is_leader(), holder(&name))).unwrap();
@@ -251,8 +254,8 @@ fn the_work_of_a_leader_is_run_and_its_value_returned() {
 #[test]
 fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
     let (pool, name) = (pool_of_one(), fresh("pooled"));
-    let of_pool = pool.clone();
-    let election = LeaderElection::new(&*name, move || of_pool.get()).unwrap().idle_limit(LIMIT);
+    let shared_pool = pool.clone();
+    let election = LeaderElection::new(&*name, move || shared_pool.get()).unwrap().idle_limit(LIMIT);
     let leader: Leadership<PooledConnection<Manager>> = election.campaign(SOON).unwrap();
     assert_eq!(pool.state().idle_connections, 0);
     leader.resign().unwrap();
@@ -260,13 +263,13 @@ fn a_leader_holds_a_connection_of_a_pool_and_gives_it_back() {
 }
 
 #[test]
-fn a_leadership_can_be_read_from_any_thread_and_shows_itself() {
-    fn shared(_: &(impl Send + Sync + 'static)) {}
+fn elections_and_leaderships_are_send_and_sync_and_show_their_name_in_debug_output() {
+    fn assert_send_sync(_: &(impl Send + Sync + 'static)) {}
     let name = fresh("shared");
     let election = candidate(&name);
     let leader = election.campaign(SOON).unwrap();
-    shared(&election);
-    shared(&leader);
+    assert_send_sync(&election);
+    assert_send_sync(&leader);
     assert!(format!("{leader:?}").contains(&name) && format!("{election:?}").contains(&name));
     assert!(leader.elected().elapsed() < SOON && leader.silent_for() < SOON);
 }

@@ -28,10 +28,10 @@ pub fn candidate(name: &str) -> Candidate {
 
 pub fn candidate_at(url: &str, name: &str) -> Candidate {
     let url = url.to_owned();
-    with_connections(name, move || DbConnection::establish(&url))
+    candidate_with_connector(name, move || DbConnection::establish(&url))
 }
 
-pub fn with_connections(
+pub fn candidate_with_connector(
     name: &str,
     connect: impl Fn() -> Result<DbConnection, ConnectionError> + Send + Sync + 'static,
 ) -> Candidate {
@@ -43,11 +43,11 @@ pub fn elected(name: &str) -> Leader {
 }
 
 /// A candidate that tells the session of each attempt.
-pub fn telling(url: &str, name: &str, tell: impl Fn(u64) + Send + Sync + 'static) -> Candidate {
+pub fn reporting_candidate(url: &str, name: &str, report: impl Fn(u64) + Send + Sync + 'static) -> Candidate {
     let url = url.to_owned();
-    with_connections(name, move || {
+    candidate_with_connector(name, move || {
         let mut conn = DbConnection::establish(&url)?;
-        tell(id(&mut conn));
+        report(id(&mut conn));
         Ok(conn)
     })
 }

@@ -30,7 +30,7 @@ fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
 
 /// Long before it would have been silent for too long.
 #[test]
-fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
+fn stepped_down_returns_as_soon_as_a_ping_fails() {
     let (name, limit) = (fresh("woken"), Duration::from_secs(24));
     let leader = candidate(&name).idle_limit(limit).campaign(SOON).unwrap();
     kill(leader.connection_id().get());
@@ -41,7 +41,7 @@ fn a_leader_that_waits_is_woken_by_the_ping_that_fails() {
 
 /// Its ping hangs, so only the time can wake it.
 #[test]
-fn a_leader_that_waits_is_woken_once_it_has_been_silent_for_too_long() {
+fn stepped_down_returns_if_pings_get_no_response_for_too_long() {
     let network = Proxy::to(server());
     let leader = candidate_at(network.url(), &fresh("silent")).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
     network.partition();
@@ -51,15 +51,15 @@ fn a_leader_that_waits_is_woken_once_it_has_been_silent_for_too_long() {
 }
 
 #[test]
-fn a_leader_that_continues_after_a_loss_is_logged_with_the_time() {
+fn a_warning_reports_how_long_a_leader_continued_after_losing_its_lock() {
     let name = fresh("went_on");
     let leader = candidate(&name).idle_limit(LIMIT_IF_KILLED).campaign(SOON).unwrap();
     let session = leader.connection_id();
     kill(session.get());
     assert!(leader.stepped_down(SOON));
     let entries = logged(|| drop(leader));
-    let told = format!("the leader for named lock `{name}` on connection {session} continued for ");
-    let warning = entries.iter().find(|entry| entry.text.starts_with(&told)).unwrap_or_else(|| panic!("{entries:?}"));
+    let prefix = format!("the leader for named lock `{name}` on connection {session} continued for ");
+    let warning = entries.iter().find(|entry| entry.text.starts_with(&prefix)).unwrap_or_else(|| panic!("{entries:?}"));
     assert_eq!((warning.level, &*warning.keys), (Level::Warn, &["lost_for".to_owned(), "connection".to_owned()][..]));
 }
 
@@ -85,7 +85,7 @@ fn a_leader_in_a_network_partition_steps_down_before_another_leads() {
 }
 
 #[test]
-fn a_leader_that_resigns_in_a_network_partition_does_not_wait_for_it() {
+fn resigning_in_a_network_partition_returns_lost_instead_of_hanging() {
     let (network, name) = (Proxy::to(server()), fresh("resigned_silent"));
     let leader = candidate_at(network.url(), &name).idle_limit(SHORT_LIMIT).campaign(SOON).unwrap();
     network.partition();

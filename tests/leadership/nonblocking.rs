@@ -50,7 +50,7 @@ async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
 }
 
 #[tokio::test]
-async fn a_candidate_whose_time_is_up_learns_the_leader() {
+async fn a_campaign_that_times_out_names_the_leader() {
     let name = fresh("busy");
     let elsewhere = hold_elsewhere(&name);
     let error = candidate(&name).campaign(Duration::from_millis(300)).await.map(drop).unwrap_err();
@@ -60,21 +60,21 @@ async fn a_candidate_whose_time_is_up_learns_the_leader() {
 
 /// A firewall would forget its connection, and nobody would ever lead.
 #[tokio::test]
-async fn a_candidate_that_waits_is_never_silent_for_long() {
+async fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection() {
     let name = fresh("patient");
     let elsewhere = hold_elsewhere(&name);
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (report, mut reports) = mpsc::unbounded_channel();
     let connect = move || {
-        let tell = tell.clone();
+        let report = report.clone();
         async move {
             let mut conn = connect().await;
-            tell.send(id(&mut conn).await).expect("the test");
+            report.send(id(&mut conn).await).expect("the test");
             ConnectionResult::Ok(conn)
         }
     };
     let patient = LeaderElection::new(name, connect).unwrap().idle_limit(Duration::from_secs(5));
     let next = tokio::spawn(async move { patient.campaign(Duration::MAX).await.unwrap().connection_id().get() });
-    let session = told.recv().await.unwrap();
+    let session = reports.recv().await.unwrap();
     until("the candidate to wait", || is_in_state(session, "User lock")).await;
     let first = last_statement(session);
     until("the candidate to ask again", || last_statement(session) > first).await;
@@ -94,7 +94,7 @@ async fn a_leader_whose_session_is_killed_steps_down_and_its_resignation_is_an_e
 }
 
 #[tokio::test]
-async fn a_leader_that_is_asked_to_steps_down_and_holds_the_lock_until_it_resigns() {
+async fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
     let name = fresh("asked");
     let election = candidate(&name);
     let led = election.lead(SOON, async |leadership| {
@@ -118,14 +118,14 @@ async fn an_invalid_idle_limit_is_refused_before_any_io() {
 }
 
 #[tokio::test]
-async fn a_leadership_that_is_dropped_is_the_next_ones() {
+async fn dropping_a_leadership_lets_the_next_candidate_lead() {
     let name = fresh("dropped");
     drop(candidate(&name).campaign(SOON).await.unwrap());
     candidate(&name).campaign(SOON).await.unwrap().resign().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_campaign_that_is_dropped_leaves_the_line() {
+async fn dropping_a_campaign_ends_its_waiting_session() {
     let name = fresh("gives_up");
     let elsewhere = hold_elsewhere(&name);
     let mut conn = connect().await;
@@ -143,7 +143,7 @@ async fn a_campaign_that_is_dropped_leaves_the_line() {
 }
 
 #[tokio::test]
-async fn a_campaign_pauses_no_longer_than_it_may() {
+async fn a_campaign_pauses_for_at_most_longest_pause() {
     let attempts = AtomicU32::new(0);
     let election = LeaderElection::new(fresh("pauses"), move || {
         let is_refused = attempts.fetch_add(1, Ordering::Relaxed) < FAILED_ATTEMPTS;

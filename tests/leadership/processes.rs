@@ -19,7 +19,7 @@ const CHILD_TEST: [&str; 3] =
 fn child_main(arguments: &[String]) {
     let [url, name, limit] = arguments else { panic!("three arguments: {arguments:?}") };
     let limit = Duration::from_secs(limit.parse().expect("a number"));
-    let leader = telling(url, name, child::say).idle_limit(limit).campaign(SOON).expect("to lead");
+    let leader = reporting_candidate(url, name, child::say).idle_limit(limit).campaign(SOON).expect("to lead");
     child::say("leads");
     child::go();
     child::say(leader.is_leader());
@@ -60,7 +60,7 @@ fn a_leader_that_is_killed_is_followed_by_another_process() {
 }
 
 #[test]
-fn a_leader_that_was_stopped_knows_at_once_that_it_leads_no_more() {
+fn a_suspended_leader_knows_that_it_was_deposed_as_soon_as_it_resumes() {
     let name = fresh("process_stopped");
     let (mut stopped, _) = start(&name, SHORT_LIMIT);
     assert_eq!(stopped.hear(), "leads");

@@ -13,7 +13,7 @@ use crate::fixture::*;
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 
 #[test]
-fn terms_grow_and_that_of_a_deposed_leader_is_refused() {
+fn terms_increase_and_a_deposed_leaders_term_is_stale() {
     let (database, name) = (database(), fresh("term"));
     let mut writer = database.connect();
     writer.batch_execute(UP).unwrap();
@@ -49,13 +49,13 @@ fn a_term_that_can_not_be_issued_is_requested_again() {
     let leader = candidate.campaign(SOON).unwrap();
     let first = leader.term().unwrap();
     leader.resign().unwrap();
-    let (tell, told) = mpsc::channel();
+    let (report, reports) = mpsc::channel();
     let impatient = {
         let url = database.url.clone();
-        with_connections(&name, move || {
+        candidate_with_connector(&name, move || {
             let mut conn = DbConnection::establish(&url)?;
             conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").unwrap();
-            tell.send(()).unwrap();
+            report.send(()).unwrap();
             Ok(conn)
         })
     };
@@ -63,8 +63,8 @@ fn a_term_that_can_not_be_issued_is_requested_again() {
         let next = writer.transaction(|conn| {
             fence::check(conn, &*name, first)?;
             let next = scope.spawn(move || impatient.campaign(SOON).unwrap());
-            told.recv().expect("the first attempt");
-            told.recv().expect("the second one, after the end of the first");
+            reports.recv().expect("the first attempt");
+            reports.recv().expect("the second one, after the end of the first");
             Ok::<_, FenceError>(next)
         });
         let next = next.unwrap().join().unwrap();

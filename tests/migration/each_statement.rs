@@ -51,7 +51,7 @@ fn assert_a_success_is_committed(
 }
 
 #[test]
-fn a_migration_that_has_run_is_recorded() {
+fn a_successful_run_is_committed_and_recorded() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [1, 0], |conn, folder| {
             conn.run_pending_migrations_locked(source(folder), SOON).map(drop)
@@ -60,7 +60,7 @@ fn a_migration_that_has_run_is_recorded() {
 }
 
 #[test]
-fn a_migration_that_was_reverted_is_not_recorded() {
+fn a_successful_revert_is_committed_and_removes_the_record() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [0, 1], |conn, folder| {
             conn.revert_last_migration_locked(source(folder), SOON).map(drop)
@@ -69,7 +69,7 @@ fn a_migration_that_was_reverted_is_not_recorded() {
 }
 
 #[test]
-fn a_migration_that_was_redone_has_run_both_ways() {
+fn a_successful_redo_commits_both_the_revert_and_the_run() {
     for change in SESSION_CHANGES {
         assert_a_success_is_committed(change, [1, 1], |conn, folder| {
             conn.redo_last_migration_locked(source(folder), SOON).map(drop)

@@ -13,7 +13,7 @@ use testkit::world::*;
 use crate::fixture::*;
 
 #[test]
-fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before() {
+fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() {
     let database = database();
     let migrations = migrations(&[
         ("1_one", "CREATE TABLE one (id INT)", ""),
@@ -27,7 +27,7 @@ fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before(
         assert!(message.starts_with("migration 2_two failed to run (version 2; completed before it: "), "{message}");
         let MigrationError::Failed { step, version, name, done, .. } = error else { panic!("{message}") };
         assert_eq!((step, version.to_string().as_str(), name.as_str()), (Step::Run, "2", "2_two"));
-        assert_eq!(texts(done), before);
+        assert_eq!(version_strings(done), before);
         assert_free(&lock_name(&database));
     }
     assert_eq!(applied(&database), ["1"]);
@@ -38,7 +38,7 @@ fn a_migration_that_fails_is_reported_with_its_version_and_what_was_done_before(
 fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running() {
     let database = database();
     let gate = fresh("gate");
-    let _keeper = hold_elsewhere(&gate);
+    let _gate_holder = hold_elsewhere(&gate);
     let stuck = format!("CREATE TABLE half (id INT); DO GET_LOCK('{gate}', 60)");
     let migrations = migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", &stuck, "")]);
     let pool = database.pool_of_one();
@@ -53,7 +53,7 @@ fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running(
     });
     match outcome {
         Err(MigrationError::Failed { version, done, .. }) => {
-            assert_eq!((version.to_string().as_str(), texts(done)), ("2", vec!["1".to_owned()]));
+            assert_eq!((version.to_string().as_str(), version_strings(done)), ("2", vec!["1".to_owned()]));
         }
         other => panic!("{other:?}"),
     }
@@ -63,12 +63,13 @@ fn a_session_killed_in_the_middle_is_reported_with_the_version_that_was_running(
 }
 
 #[test]
-fn a_lock_lost_under_the_migrations_is_reported_with_what_they_did() {
+fn a_lock_lost_during_migrations_is_reported_with_the_completed_versions() {
     let database = database();
-    let careless = migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", "DO RELEASE_ALL_LOCKS()", "")]);
-    match database.connect().run_pending_migrations_locked(source(&careless), SOON) {
+    let releases_lock =
+        migrations(&[("1_one", "CREATE TABLE one (id INT)", ""), ("2_two", "DO RELEASE_ALL_LOCKS()", "")]);
+    match database.connect().run_pending_migrations_locked(source(&releases_lock), SOON) {
         Err(MigrationError::Lost { done, source: NamedLockError::Lost { .. }, .. }) => {
-            assert_eq!(texts(done), ["1", "2"])
+            assert_eq!(version_strings(done), ["1", "2"])
         }
         other => panic!("{other:?}"),
     }
@@ -134,5 +135,5 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     wait_until("both tries", || tries.is_finished());
     let (first, second) = tries.join().unwrap();
     assert!(matches!(first, Err(MigrationError::Unplanned { .. })), "{first:?}");
-    assert_eq!(texts(second.unwrap()), ["4"]);
+    assert_eq!(version_strings(second.unwrap()), ["4"]);
 }

@@ -15,7 +15,7 @@ pub fn lock_name(database: &Database) -> String {
 
 /// Newest first.
 pub fn applied(database: &Database) -> Vec<String> {
-    texts(database.connect().applied_migrations().expect("the applied migrations"))
+    version_strings(database.connect().applied_migrations().expect("the applied migrations"))
 }
 
 /// A folder of migrations: the name, `up.sql`, `down.sql`. What is before the name's first `_` is the version.
@@ -42,6 +42,6 @@ pub fn source(folder: &TempDir) -> FileBasedMigrations {
     FileBasedMigrations::from_path(folder.path()).expect("a folder of migrations")
 }
 
-pub fn texts(versions: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+pub fn version_strings(versions: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     versions.into_iter().map(|version| version.to_string()).collect()
 }

@@ -37,11 +37,11 @@ fn while_the_lock_is_held_elsewhere_nothing_is_run_or_reverted() {
 }
 
 #[test]
-fn pooled_connections_migrate_and_go_back_without_the_lock() {
+fn a_pooled_connection_migrates_and_returns_to_the_pool_without_the_lock() {
     let (database, migrations) = (database(), three_tables());
     let pool = database.pool_of_one();
     let ran = pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    assert_eq!(texts(ran), ["1", "2", "3"]);
+    assert_eq!(version_strings(ran), ["1", "2", "3"]);
     assert_healthy(&pool, &lock_name(&database));
 }
 
@@ -50,12 +50,12 @@ fn databases_on_one_server_do_not_wait_for_each_other() {
     let (one, other) = (database(), database());
     let _elsewhere = hold_elsewhere(&lock_name(&one));
     let ran = other.connect().run_pending_migrations_locked(source(&three_tables()), Duration::ZERO).unwrap();
-    assert_eq!(texts(ran), ["1", "2", "3"]);
+    assert_eq!(version_strings(ran), ["1", "2", "3"]);
 }
 
 /// MySQL manual, "Identifier Length Limits": at most 64 characters.
 #[test]
-fn every_name_of_a_database_gives_a_lock_and_letter_case_does_not_count() {
+fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
     let plain = fresh("case");
     let long = database_named(format!("{plain}_{}", "l".repeat(63 - plain.len())));
     assert_eq!(long.name.len(), 64);
@@ -77,11 +77,11 @@ fn a_database_has_one_lock_whatever_the_sessions_character_set() {
         assert_eq!(migration::database_lock(&mut conn).unwrap(), usual, "{charset}");
     }
     let ran = conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
-    assert_eq!(texts(ran), ["1", "2", "3"]);
+    assert_eq!(version_strings(ran), ["1", "2", "3"]);
 }
 
 #[test]
-fn another_name_can_be_given() {
+fn migrations_can_run_under_a_custom_lock() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     let name = fresh("schema");
@@ -91,7 +91,7 @@ fn another_name_can_be_given() {
         assert_eq!(holder(&name), Some(own));
         migration::any_backend::run_pending(conn, source(&migrations))
     });
-    assert_eq!(texts(outcome.unwrap()), ["1", "2", "3"]);
+    assert_eq!(version_strings(outcome.unwrap()), ["1", "2", "3"]);
 
     let _elsewhere = hold_elsewhere(&name);
     let lock = NamedLock::new(&name).unwrap().no_wait();
@@ -108,7 +108,7 @@ fn a_harness_with_output_works_under_the_lock_of_the_database() {
         assert!(holder(&lock_name).is_some());
         migration::any_backend::run_pending(&mut HarnessWithOutput::new(conn, &mut output), source(&migrations))
     });
-    assert_eq!(texts(ran.unwrap()), ["1", "2", "3"]);
+    assert_eq!(version_strings(ran.unwrap()), ["1", "2", "3"]);
 
     // Diesel's own methods, too: with its own errors.
     let outcome: Result<_, Box<dyn std::error::Error + Send + Sync>> = lock.run(&mut conn, |conn| {

@@ -40,7 +40,7 @@ fn lock_name(database: &Database) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_four_that_race_one_runs_each_migration() {
+async fn only_one_of_four_concurrent_callers_runs_the_migrations() {
     let (database, migrations) = (
         database(),
         migrations(&[
@@ -62,7 +62,7 @@ async fn of_four_that_race_one_runs_each_migration() {
 }
 
 #[tokio::test]
-async fn one_that_fails_tells_the_version_and_the_lock_is_free() {
+async fn a_failed_migration_reports_its_version_and_frees_the_lock() {
     let (database, migrations) = (database(), migrations(&[("1", "CREATE TABLE one (id INT)"), ("2", "NO SQL")]));
     match migrate(&database, &migrations).await {
         Err(MigrationError::Failed { version, done, .. }) => {
@@ -74,7 +74,7 @@ async fn one_that_fails_tells_the_version_and_the_lock_is_free() {
 }
 
 #[tokio::test]
-async fn a_wrapped_checkout_returns_to_its_pool_restored() {
+async fn a_wrapped_connection_returns_to_its_pool_with_its_settings_restored() {
     let (database, migrations) = (database(), migrations(&[("1", "SET foreign_key_checks = 0")]));
     let pool = Pool::builder().max_size(1).build(Manager::new(database.tcp_url())).await.unwrap();
     let mut conn = AsyncConnectionWrapper::<_>::from(pool.get_owned().await.unwrap());

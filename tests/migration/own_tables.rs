@@ -58,7 +58,7 @@ fn a_new_database_needs_only_the_privilege_to_create() {
 }
 
 #[test]
-fn a_server_that_copies_no_table_by_default_creates_and_upgrades() {
+fn the_tables_are_created_and_upgraded_with_alter_algorithm_inplace() {
     for database in [database(), database_of(FIRST_RELEASE)] {
         let mut conn = database.connect();
         conn.batch_execute("SET @unused = 0 /*M! , alter_algorithm = INPLACE */").unwrap();

@@ -10,11 +10,11 @@ use testkit::{
     world::{PATIENCE, id},
 };
 
-use crate::fixture::{Database, database, texts, three_tables};
+use crate::fixture::{Database, database, three_tables, version_strings};
 
 /// This test is also the entry point of the child processes.
 #[test]
-fn a_process_alone_runs_every_migration() {
+fn a_single_process_runs_every_migration() {
     if let Some(arguments) = child::arguments() {
         return migrate(&arguments);
     }
@@ -31,7 +31,7 @@ fn migrate(arguments: &[String]) {
     child::say(id(&mut conn));
     child::go();
     match conn.run_pending_migrations_locked(source, PATIENCE) {
-        Ok(ran) => child::say(format!("ran {}", texts(ran).join(" ")).trim_end()),
+        Ok(ran) => child::say(format!("ran {}", version_strings(ran).join(" ")).trim_end()),
         Err(MigrationError::Failed { version, .. }) => child::say(format!("failed at {version}")),
         Err(error) => child::say(error),
     }
@@ -48,7 +48,7 @@ impl Process {
         let folder = migrations.path().to_str().expect("a plain path");
         let mut child = Child::start(
             &[&database.url, folder],
-            &["--exact", "process::a_process_alone_runs_every_migration", "--nocapture"],
+            &["--exact", "process::a_single_process_runs_every_migration", "--nocapture"],
         );
         let connection_id = child.hear().parse().expect("its connection id");
         Self { connection_id, child }

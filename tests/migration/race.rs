@@ -27,7 +27,7 @@ fn take_holder(processes: &mut Vec<Process>, lock_name: &str) -> Process {
 }
 
 #[test]
-fn of_six_processes_that_race_on_an_empty_database_one_runs_each_migration() {
+fn only_one_of_six_concurrent_processes_runs_the_migrations() {
     for _ in 0..3 {
         let (database, migrations) = (database(), three_tables());
         let processes = start_all(&database, &migrations);
@@ -49,10 +49,10 @@ fn with_gate(gate: &str, first: &str, last: &str) -> TempDir {
 }
 
 #[test]
-fn if_one_is_killed_in_the_middle_of_a_migration_the_others_name_the_version() {
+fn if_a_process_is_killed_during_a_migration_the_others_fail_at_that_version() {
     let database = database();
     let gate = format!("{}_gate", database.name);
-    let keeper = hold_elsewhere(&gate);
+    let gate_holder = hold_elsewhere(&gate);
     let migrations = with_gate(&gate, "CREATE TABLE half (id INT)", "CREATE TABLE two (id INT)");
     let mut processes = start_all(&database, &migrations);
     wait_until("a half-done migration", || database.has_table("half"));
@@ -66,32 +66,32 @@ fn if_one_is_killed_in_the_middle_of_a_migration_the_others_name_the_version() {
     assert_eq!(database.has_table("two"), !is_mysql());
 
     // As the error says: undone by hand, then tried again.
-    drop(keeper);
+    drop(gate_holder);
     let mut conn = database.connect();
     conn.batch_execute("DROP TABLE half; DROP TABLE IF EXISTS two").unwrap();
     let ran = conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    assert_eq!(texts(ran), ["2", "3"]);
+    assert_eq!(version_strings(ran), ["2", "3"]);
 }
 
 #[test]
-fn what_a_killed_process_has_begun_another_finishes_if_it_can_run_twice() {
+fn another_process_finishes_the_idempotent_migration_of_a_killed_process() {
     let database = database();
     let gate = format!("{}_gate", database.name);
-    let keeper = hold_elsewhere(&gate);
+    let gate_holder = hold_elsewhere(&gate);
     let migrations =
         with_gate(&gate, "CREATE TABLE IF NOT EXISTS half (id INT)", "CREATE TABLE IF NOT EXISTS two (id INT)");
     let mut processes = start_all(&database, &migrations);
     wait_until("a half-done migration", || database.has_table("half"));
 
     take_holder(&mut processes, &lock_name(&database)).kill();
-    drop(keeper);
+    drop(gate_holder);
     let mut outcomes: Vec<_> = processes.into_iter().map(Process::outcome).collect();
     outcomes.sort();
     assert_eq!(outcomes, ["ran", "ran", "ran", "ran", "ran 2 3"]);
 }
 
 #[test]
-fn what_is_pending_is_found_out_inside_the_lock() {
+fn pending_migrations_are_determined_after_the_lock_is_acquired() {
     let (database, migrations) = (database(), three_tables());
     let elsewhere = hold_elsewhere(&lock_name(&database));
     let mut late = Process::start(&database, &migrations);
@@ -101,7 +101,7 @@ fn what_is_pending_is_found_out_inside_the_lock() {
     let url = database.url.replacen("mariadb://", "mysql://", 1);
     let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&url).unwrap();
     let ran = migration::run_pending(&mut conn, source(&migrations)).unwrap();
-    assert_eq!(texts(ran), ["1", "2", "3"]);
+    assert_eq!(version_strings(ran), ["1", "2", "3"]);
     drop(elsewhere);
     assert_eq!(late.outcome(), "ran");
 }

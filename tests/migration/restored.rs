@@ -26,7 +26,7 @@ fn settings(conn: &mut DbConnection) -> String {
 }
 
 #[test]
-fn one_checkout_migrates_and_then_seeds_in_a_transaction() {
+fn a_pooled_connection_can_run_a_transaction_right_after_migrating() {
     let database = database();
     let mut conn = database.pool_of_one().get().unwrap();
     conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
@@ -37,7 +37,7 @@ fn one_checkout_migrates_and_then_seeds_in_a_transaction() {
 
 /// A plain connection is what `MultiConnection` and deadpool-diesel hand out.
 #[test]
-fn the_settings_of_the_application_are_back_after_each_method() {
+fn session_settings_are_restored_after_run_redo_and_revert() {
     for own_settings in
         ["DO 0", "SET character_set_results = NULL, sql_mode = '', time_zone = '-03:00', autocommit = 0"]
     {
@@ -67,7 +67,7 @@ fn locked_tables_are_unlocked_and_the_database_is_selected_again() {
 }
 
 #[test]
-fn variables_that_change_by_themselves_are_no_failure_on_another_server_with_a_binary_log() {
+fn variables_that_change_automatically_do_not_fail_the_restore_on_another_server_with_a_binary_log() {
     let server =
         start(&["--log-bin=log", "--server-id=1", "--loose-gtid-mode=ON", "--loose-enforce-gtid-consistency=ON"]);
     let account = "CREATE USER app@localhost; GRANT ALL ON test.* TO app@localhost";
@@ -79,7 +79,7 @@ fn variables_that_change_by_themselves_are_no_failure_on_another_server_with_a_b
 }
 
 #[test]
-fn a_pool_that_ignores_the_mark_is_healthy_after_a_success_a_failure_and_a_failed_restore() {
+fn a_pool_that_ignores_broken_connections_stays_usable_after_success_failure_or_a_failed_restore() {
     for (last_statement, interrupts) in [("DO 0", 0), ("NONSENSE", 0), ("DO 0", u32::MAX)] {
         let database = database();
         let proxy = InterruptingProxy::to(&database.tcp_url());
@@ -88,7 +88,7 @@ fn a_pool_that_ignores_the_mark_is_healthy_after_a_success_a_failure_and_a_faile
         let migrations = migrations(&[("1_one", &format!("SET foreign_key_checks = 0; {last_statement}"), "")]);
         match pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON) {
             Err(MigrationError::Failed { .. }) => assert_eq!(last_statement, "NONSENSE"),
-            ran => assert_eq!(texts(ran.unwrap()), ["1"]),
+            ran => assert_eq!(version_strings(ran.unwrap()), ["1"]),
         }
         assert_usable(&pool);
         assert_eq!(proxy.interrupted() > 0, interrupts > 0);

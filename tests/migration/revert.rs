@@ -25,14 +25,14 @@ fn all_migrations_are_reverted_newest_first() {
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     let versions = conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap();
-    assert_eq!(texts(versions), ["3", "2", "1"]);
+    assert_eq!(version_strings(versions), ["3", "2", "1"]);
     assert!(applied(&database).is_empty());
     assert_free(&lock_name(&database));
     assert_eq!(conn.revert_all_migrations_locked(source(&migrations), SOON).unwrap(), []);
 }
 
 #[test]
-fn the_last_migration_is_done_again() {
+fn redo_reverts_the_last_migration_and_runs_it_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
@@ -45,14 +45,14 @@ fn the_last_migration_is_done_again() {
 }
 
 #[test]
-fn a_revert_that_fails_is_reported_with_its_version_and_what_was_done_before() {
+fn a_failed_revert_is_reported_with_its_version_and_the_reverted_versions() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     conn.batch_execute("DROP TABLE one").unwrap();
     match conn.revert_all_migrations_locked(source(&migrations), SOON) {
         Err(MigrationError::Failed { step: Step::Revert, version, done, .. }) => {
-            assert_eq!((version.to_string().as_str(), texts(done)), ("1", texts(["3", "2"])));
+            assert_eq!((version.to_string().as_str(), version_strings(done)), ("1", version_strings(["3", "2"])));
         }
         other => panic!("{other:?}"),
     }
@@ -60,14 +60,14 @@ fn a_revert_that_fails_is_reported_with_its_version_and_what_was_done_before() {
 }
 
 #[test]
-fn a_redo_that_can_not_run_again_tells_that_it_has_reverted() {
+fn a_redo_that_fails_to_run_again_reports_the_completed_revert() {
     let database = database();
     let migrations = migrations(&[("1_one", "CREATE TABLE one (id INT)", "SELECT 1")]);
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     match conn.redo_last_migration_locked(source(&migrations), SOON) {
         Err(MigrationError::Failed { step: Step::Run, version, done, .. }) => {
-            assert_eq!((version.to_string().as_str(), texts(done)), ("1", texts(["1"])));
+            assert_eq!((version.to_string().as_str(), version_strings(done)), ("1", version_strings(["1"])));
         }
         other => panic!("{other:?}"),
     }
@@ -75,7 +75,7 @@ fn a_redo_that_can_not_run_again_tells_that_it_has_reverted() {
 }
 
 #[test]
-fn if_a_version_is_unknown_none_is_reverted() {
+fn nothing_is_reverted_if_an_applied_version_is_missing_from_the_source() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
@@ -89,7 +89,7 @@ fn if_a_version_is_unknown_none_is_reverted() {
 }
 
 #[test]
-fn if_none_is_applied_none_is_reverted() {
+fn revert_last_and_redo_fail_if_no_migration_is_applied() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     for outcome in [

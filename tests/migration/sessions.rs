@@ -35,20 +35,20 @@ const SHORT_IDLE_LIMIT: Duration = Duration::from_secs(5);
 /// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait
 /// for a response that never comes, while the server waits for the next statement.
 #[test]
-fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
-    const SIDE_BY_SIDE: u64 = 6;
+fn a_batch_interrupted_by_kill_query_returns_and_frees_the_lock() {
+    const THREADS: u64 = 6;
     const ROUNDS: u64 = 8;
     // The start of the server is not part of the time limit.
     server();
     let (outcomes, ended) = mpsc::channel();
     let hung = Arc::new(AtomicU32::new(0));
     let mut threads = Vec::new();
-    for first in 0..SIDE_BY_SIDE {
+    for first in 0..THREADS {
         let (outcomes, hung) = (outcomes.clone(), Arc::clone(&hung));
         threads.push(thread::spawn(move || {
             for round in 0..ROUNDS {
                 if hung.load(Ordering::SeqCst) == 0 {
-                    let (outcome, took) = kill_into_batch(Duration::from_micros(60 * (round * SIDE_BY_SIDE + first)));
+                    let (outcome, took) = interrupt_batch(Duration::from_micros(60 * (round * THREADS + first)));
                     hung.fetch_add(u32::from(took >= SHORT_IDLE_LIMIT), Ordering::SeqCst);
                     outcomes.send(outcome).expect("a test that listens");
                 }
@@ -72,10 +72,10 @@ fn a_batch_that_kill_query_interrupts_ends_and_frees_the_lock() {
 }
 
 /// Returns the outcome, and after which time it came. `after` is how long the batch runs before.
-fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Duration) {
+fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Duration) {
     let (database, gate, end) = (database(), fresh("gate"), fresh("end"));
-    let mut keeper = hold_elsewhere(&gate);
-    assert_eq!(get_lock(&mut keeper.conn, &end, 0), Some(1));
+    let mut gate_holder = hold_elsewhere(&gate);
+    assert_eq!(get_lock(&mut gate_holder.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
     // What creates a table ends Diesel's transaction. The batch does not end before the interruption, which could meet
     // the release instead.
@@ -86,11 +86,11 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     conn.batch_execute(&format!("SET wait_timeout = {}", SHORT_IDLE_LIMIT.as_secs())).unwrap();
     let killer = thread::spawn(move || {
         wait_until_waiting(own);
-        release_lock(&mut keeper.conn, &gate);
+        release_lock(&mut gate_holder.conn, &gate);
         // Anywhere in it: no condition to be awaited.
         thread::sleep(after);
-        keeper.conn.batch_execute(&format!("KILL QUERY {own}")).unwrap();
-        release_lock(&mut keeper.conn, &end);
+        gate_holder.conn.batch_execute(&format!("KILL QUERY {own}")).unwrap();
+        release_lock(&mut gate_holder.conn, &end);
     });
     let start = Instant::now();
     let outcome = conn.run_pending_migrations_locked(source(&migrations), SOON);
@@ -101,23 +101,23 @@ fn kill_into_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     }
     assert_eq!(holder(&lock_name(&database)), None, "{outcome:?}");
     killer.join().unwrap();
-    (outcome.map(texts), took)
+    (outcome.map(version_strings), took)
 }
 
 #[test]
-fn a_statement_that_runs_for_longer_than_the_bound_is_not_touched() {
+fn a_statement_may_run_for_longer_than_the_idle_limit() {
     let database = database();
     let longer = format!("CREATE TABLE slow AS SELECT SLEEP({}) AS slept", SHORT_IDLE_LIMIT.as_secs() + 2);
     let (migrations, mut conn) = (migrations(&[("1_slow", &longer, "")]), database.connect());
     let lock = migration::database_lock(&mut conn).unwrap().idle_limit(SHORT_IDLE_LIMIT);
     let ran = lock.run(&mut conn, |conn| migration::any_backend::run_pending(conn, source(&migrations)));
-    assert_eq!(texts(ran.unwrap()), ["1"]);
+    assert_eq!(version_strings(ran.unwrap()), ["1"]);
     assert_eq!(number(&mut database.connect(), "SELECT CAST(slept AS SIGNED) AS number FROM slow"), Some(0));
 }
 
 /// MySQL's default is 8 hours, too.
 #[test]
-fn the_timeouts_of_the_session_are_bounded_under_the_lock_and_restored_after_it() {
+fn wait_timeout_is_shortened_during_migrations_and_restored_afterwards() {
     let database = database();
     let migrations = migrations(&[("1_bound", "CREATE TABLE bound AS SELECT @@wait_timeout AS seconds", "")]);
     let mut conn = database.connect();
@@ -149,13 +149,13 @@ fn the_pool_keeps_a_connection_on_which_migrations_ran_or_were_reverted() {
 }
 
 #[test]
-fn the_section_around_migrations_is_ok() {
+fn migrations_inside_another_section_succeed_and_keep_the_connection() {
     let (database, migrations, name) = (database(), three_tables(), fresh("around"));
     let pool = database.pool_of_one();
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
     let ran = conn.with_named_lock(&name, SOON, |conn| conn.run_pending_migrations_locked(source(&migrations), SOON));
-    assert_eq!(texts(ran.unwrap()).len(), 3);
+    assert_eq!(version_strings(ran.unwrap()).len(), 3);
     drop(conn);
     assert_eq!(id(&mut pool.get().unwrap()), before);
 }
@@ -166,20 +166,23 @@ fn the_pool_keeps_a_connection_on_which_there_was_nothing_to_run() {
     database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     let pool = database.pool_of_one();
     let first = id(&mut pool.get().unwrap());
-    assert_eq!(texts(pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap()), [""; 0]);
+    assert_eq!(
+        version_strings(pool.get().unwrap().run_pending_migrations_locked(source(&migrations), SOON).unwrap()),
+        [""; 0]
+    );
     assert_eq!(id(&mut pool.get().unwrap()), first);
 }
 
 /// A migration in Rust that panics.
-struct Panics;
+struct PanickingMigration;
 
-impl MigrationSource<Db> for Panics {
+impl MigrationSource<Db> for PanickingMigration {
     fn migrations(&self) -> AnyResult<Vec<Box<dyn Migration<Db>>>> {
         Ok(vec![Box::new(Self)])
     }
 }
 
-impl Migration<Db> for Panics {
+impl Migration<Db> for PanickingMigration {
     fn run(&self, conn: &mut dyn BoxableConnection<Db>) -> AnyResult<()> {
         conn.batch_execute("SET foreign_key_checks = 0")?;
         panic_on_purpose()
@@ -190,25 +193,25 @@ impl Migration<Db> for Panics {
     }
 
     fn metadata(&self) -> &dyn MigrationMetadata {
-        &Panicking
+        &PanickingMetadata
     }
 
     fn name(&self) -> &dyn MigrationName {
-        &Panicking
+        &PanickingMetadata
     }
 }
 
-struct Panicking;
+struct PanickingMetadata;
 
-impl MigrationMetadata for Panicking {}
+impl MigrationMetadata for PanickingMetadata {}
 
-impl MigrationName for Panicking {
+impl MigrationName for PanickingMetadata {
     fn version(&self) -> diesel::migration::MigrationVersion<'_> {
         "1".into()
     }
 }
 
-impl std::fmt::Display for Panicking {
+impl std::fmt::Display for PanickingMetadata {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("1_panics")
     }
@@ -231,7 +234,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
 
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
-        let panicked = catch_unwind(AssertUnwindSafe(|| conn.run_pending_migrations_locked(Panics, SOON)));
+        let panicked = catch_unwind(AssertUnwindSafe(|| conn.run_pending_migrations_locked(PanickingMigration, SOON)));
         assert!(panicked.is_err());
         // No panic is under way any more, by which r2d2 would know.
         drop(conn);
@@ -249,28 +252,28 @@ fn migrations_in_a_destructor_during_a_panic_leave_the_connection_usable() {
     let session = id(&mut conn);
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
     let reverted = during_a_panic(|| conn.revert_all_migrations_locked(source(&migrations), SOON));
-    assert_eq!(texts(reverted.unwrap()), ["3", "2", "1"]);
+    assert_eq!(version_strings(reverted.unwrap()), ["3", "2", "1"]);
     assert_eq!(id(&mut conn), session);
-    assert!(!is_marked(&mut conn));
+    assert!(!is_marked_as_broken(&mut conn));
 }
 
-fn is_marked(conn: &mut DbConnection) -> bool {
+fn is_marked_as_broken(conn: &mut DbConnection) -> bool {
     AnsiTransactionManager::is_broken_transaction_manager(conn)
 }
 
 #[test]
-fn a_plain_connection_is_marked_after_a_failure_only() {
+fn a_plain_connection_is_marked_as_broken_only_after_a_migration_fails() {
     let database = database();
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();
-    assert!(!is_marked(&mut conn));
+    assert!(!is_marked_as_broken(&mut conn));
     conn.revert_last_migration_locked(source(&three_tables()), SOON).unwrap();
     let unplanned = conn.revert_last_migration_locked(source(&migrations(&[])), SOON);
     assert!(matches!(unplanned, Err(MigrationError::Unplanned { .. })), "{unplanned:?}");
-    assert!(!is_marked(&mut conn));
+    assert!(!is_marked_as_broken(&mut conn));
     let failed = conn.run_pending_migrations_locked(source(&migrations(&[("4_four", "NONSENSE", "")])), SOON);
     assert!(matches!(failed, Err(MigrationError::Failed { .. })), "{failed:?}");
-    assert!(is_marked(&mut conn));
+    assert!(is_marked_as_broken(&mut conn));
 }
 
 #[test]
@@ -301,7 +304,7 @@ fn migrations_outside_of_transactions_are_recorded_without_autocommit() {
 }
 
 #[test]
-fn migrations_run_however_often_a_statement_of_this_crate_is_interrupted() {
+fn migrations_run_although_the_crates_statements_are_interrupted_repeatedly() {
     for (statement, times) in
         ["DATABASE()", "COMMIT AND NO CHAIN", "SHOW SESSION", "UNLOCK"].iter().flat_map(|s| [1, 2, 9].map(|t| (s, t)))
     {
@@ -311,6 +314,6 @@ fn migrations_run_however_often_a_statement_of_this_crate_is_interrupted() {
         proxy.interrupt(times, statement);
         let ran = conn.run_pending_migrations_locked(source(&migrations), SOON);
         let ran = ran.unwrap_or_else(|error| panic!("{statement} interrupted {times} times: {error}"));
-        assert_eq!((texts(ran).len(), proxy.interrupted()), (3, times), "{statement}");
+        assert_eq!((version_strings(ran).len(), proxy.interrupted()), (3, times), "{statement}");
     }
 }

@@ -8,9 +8,9 @@ use testkit::{backend::Db, world::*};
 
 use crate::fixture::*;
 
-struct All(FileBasedMigrations);
+struct CombinedSource(FileBasedMigrations);
 
-impl MigrationSource<Db> for All {
+impl MigrationSource<Db> for CombinedSource {
     fn migrations(&self) -> migration::Result<Vec<Box<dyn Migration<Db>>>> {
         let mut all = MIGRATIONS.migrations()?;
         all.extend(self.0.migrations()?);
@@ -18,7 +18,7 @@ impl MigrationSource<Db> for All {
     }
 }
 
-fn ours() -> Vec<Box<dyn Migration<Db>>> {
+fn crate_migrations() -> Vec<Box<dyn Migration<Db>>> {
     MIGRATIONS.migrations().unwrap()
 }
 
@@ -29,7 +29,7 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
     for _ in 0..2 {
         conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
         conn.run_pending_migrations_locked(source(&theirs), SOON).unwrap();
-        assert_eq!(applied(&database).len(), ours().len() + 3);
+        assert_eq!(applied(&database).len(), crate_migrations().len() + 3);
     }
     assert!(database.has_table("named_lock_fences") && database.has_table("three"));
 
@@ -39,19 +39,19 @@ fn the_crates_migrations_run_beside_those_of_an_application() {
 }
 
 #[test]
-fn both_sets_as_one_are_run_and_reverted() {
+fn a_source_that_combines_both_sets_is_run_and_reverted() {
     let (database, theirs) = (database(), three_tables());
     let mut conn = database.connect();
-    let ran = conn.run_pending_migrations_locked(All(source(&theirs)), SOON).unwrap();
-    assert_eq!(ran.len(), ours().len() + 3);
-    let reverted = conn.revert_all_migrations_locked(All(source(&theirs)), SOON).unwrap();
+    let ran = conn.run_pending_migrations_locked(CombinedSource(source(&theirs)), SOON).unwrap();
+    assert_eq!(ran.len(), crate_migrations().len() + 3);
+    let reverted = conn.revert_all_migrations_locked(CombinedSource(source(&theirs)), SOON).unwrap();
     assert_eq!(reverted.len(), ran.len());
     assert!(!database.has_table("named_lock_fences") && !database.has_table("one"));
 }
 
 /// As `diesel migration revert` and `redo` do it, and as this crate does.
 #[test]
-fn the_last_migration_of_an_application_is_reverted_and_done_again_by_its_own_set_alone() {
+fn an_application_can_redo_and_revert_its_last_migration_with_only_its_own_set() {
     let migrations = || migrations(&[("2026-11-01-090000_one", "CREATE TABLE one (id INT)", "DROP TABLE one")]);
     for is_first in [true, false] {
         let (database, theirs) = (database(), migrations());
@@ -70,8 +70,8 @@ fn the_last_migration_of_an_application_is_reverted_and_done_again_by_its_own_se
 
 /// Those of Diesel's command line tool are dates: digits only.
 #[test]
-fn versions_of_the_crate_can_not_be_those_of_an_application_and_sort_before_them() {
-    for migration in ours() {
+fn the_crates_versions_have_a_suffix_and_sort_before_any_date() {
+    for migration in crate_migrations() {
         let version = migration.name().version().to_string();
         assert!(version.ends_with("namedlock") && *version < *"1970", "{version}");
     }

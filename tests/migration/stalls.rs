@@ -31,7 +31,8 @@ fn migrate_through_stall(
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
     conn.batch_execute(&format!("USE {}", database.name)).unwrap();
     let session = id(&mut conn);
-    let migrating = thread::spawn(move || conn.run_pending_migrations_locked(source(&migrations), SOON).map(texts));
+    let migrating =
+        thread::spawn(move || conn.run_pending_migrations_locked(source(&migrations), SOON).map(version_strings));
     wait_until_waiting(session);
     proxy.partition();
     release_lock(&mut gate_holder.conn, &gate);

@@ -46,7 +46,7 @@ fn one_async_wrapper_runs_both_sets_in_any_order() {
 
 #[cfg(feature = "async")]
 #[test]
-fn an_upgrade_that_gives_up_on_an_async_wrapper_is_not_recorded() {
+fn an_upgrade_that_times_out_on_an_async_wrapper_is_not_recorded() {
     let database = database_of(FIRST_RELEASE);
     let mut old = database.connect();
     old.batch_execute("BEGIN; UPDATE named_lock_fences SET token = token").unwrap();
@@ -67,7 +67,7 @@ fn the_migrations_of_the_crate_leave_a_pooled_connection_as_it_was() {
 }
 
 #[test]
-fn no_migration_follows_a_failed_one_on_its_connection() {
+fn a_connection_refuses_further_migrations_after_one_has_failed() {
     let database = database();
     let mut conn = database.pool_of_one().get().unwrap();
     conn.run_pending_migrations_locked(source(&three_tables()), SOON).unwrap();

@@ -21,7 +21,7 @@ use testkit::{
 use crate::fixture::*;
 
 #[test]
-fn migrations_jobs_and_tokens_are_those_of_the_current_database() {
+fn migrations_jobs_and_tokens_use_the_current_database() {
     serve_three_tenants(&mut connect());
     #[cfg(feature = "async")]
     serve_three_tenants(&mut crate::nonblocking::wrapper(server().tcp_url()));
@@ -52,7 +52,7 @@ fn serve_three_tenants(conn: &mut impl MigrationExt<Db>) {
 diesel::table! { goods { id -> Integer } }
 
 #[test]
-fn the_statement_cache_stays_on_or_off_after_a_failed_statement() {
+fn a_failed_statement_does_not_change_whether_the_statement_cache_is_enabled() {
     let tenants = [database(), database()];
     tenants[0].connect().batch_execute("CREATE TABLE goods (id INT)").unwrap();
     tenants[1].connect().batch_execute("CREATE TABLE goods AS SELECT 1 AS id").unwrap();

@@ -93,14 +93,14 @@ fn an_application_that_dropped_the_unused_tables_still_starts() {
 }
 
 #[test]
-fn a_check_on_the_first_format_names_the_fix() {
+fn a_fence_check_on_the_first_releases_table_names_the_migrations_to_run() {
     let error = checked_token(&database_of(FIRST_RELEASE)).unwrap_err();
     assert!(matches!(error, FenceError::OutdatedTable { .. }), "{error:?}");
     assert!(error.to_string().contains("migration::MIGRATIONS"), "{error}");
 }
 
 #[test]
-fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
+fn an_upgrade_blocked_by_a_long_transaction_times_out_and_can_be_repeated() {
     for table in ["named_lock_fences", "named_lock_ledger"] {
         let database = database_of(FIRST_RELEASE);
         let (mut old, mut new) = (database.connect(), database.connect());
@@ -116,7 +116,7 @@ fn an_upgrade_behind_a_long_transaction_gives_up_and_can_be_repeated() {
 }
 
 #[test]
-fn a_failed_copy_of_old_sql_is_not_advised_to_be_undone() {
+fn if_a_copy_of_the_crates_old_sql_fails_the_error_advises_keeping_the_tables() {
     let database = database_of(FIRST_RELEASE);
     let copy = migrations(&[("1_locks", "CREATE TABLE named_lock_fences (name INT)", "")]);
     let error = database.connect().run_pending_migrations_locked(source(&copy), SOON).unwrap_err().to_string();
@@ -162,7 +162,7 @@ fn an_old_process_finds_nothing_pending_after_the_upgrade() {
 
 /// Processes of two releases exclude each other only if they agree on these.
 #[test]
-fn lock_names_and_their_order_are_those_of_every_release() {
+fn lock_names_and_their_order_stay_the_same_across_releases() {
     let hashed = LockName::hashed("diesel-migrations:shop");
     assert_eq!(hashed, "diesel-migrations:shop#2fbd3c597539c6aae67fc62ae8f724b2");
     let database = database();
