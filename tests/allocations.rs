@@ -37,7 +37,7 @@ fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
 }
 
 /// Two statements by Diesel, with as many values in and out as those of a section, and of the same types.
-fn of_two_statements(name: &str) -> u64 {
+fn allocations_of_two_statements(name: &str) -> u64 {
     let count = allocations(|conn| {
         let acquire = select((coalesce(is_used_lock(name), is_used_lock(name)), get_lock(name, 20_u32)));
         let release = select((release_lock(name), coalesce(is_used_lock(name), 7_u64)));
@@ -53,19 +53,19 @@ fn a_section_allocates_no_more_than_its_two_statements() {
     let name = LockName::new("allocations_run").unwrap();
     let lock = NamedLock::new(&name).unwrap().timeout(TIMEOUT);
     let section = allocations(|conn| lock.run(conn, |_| Ok::<_, NamedLockError>(())).unwrap());
-    assert_eq!(section, of_two_statements(name.as_str()));
+    assert_eq!(section, allocations_of_two_statements(name.as_str()));
 }
 
 #[test]
-fn a_lock_of_a_name_that_is_there_allocates_nothing() {
+fn with_named_lock_allocates_nothing_extra_for_a_lock_name() {
     let name = LockName::new("allocations_method").unwrap();
     let section = allocations(|conn| conn.with_named_lock(&name, TIMEOUT, |_| Ok::<_, NamedLockError>(())).unwrap());
-    assert_eq!(section, of_two_statements(name.as_str()));
+    assert_eq!(section, allocations_of_two_statements(name.as_str()));
 }
 
 #[test]
-fn a_name_given_as_text_is_copied_once() {
+fn with_named_lock_allocates_once_more_for_a_str_name() {
     let name = "allocations_text";
     let section = allocations(|conn| conn.with_named_lock(name, TIMEOUT, |_| Ok::<_, NamedLockError>(())).unwrap());
-    assert_eq!(section, of_two_statements(name) + 1);
+    assert_eq!(section, allocations_of_two_statements(name) + 1);
 }

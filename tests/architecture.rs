@@ -30,10 +30,13 @@ fn a_module_imports_only_from_lower_layers() {
     };
     let mut upward = Vec::new();
     // In the program, `crate` is the program and not the library.
-    for file in files(Path::new("src")).into_iter().filter(|file| !file.starts_with("src/bin")) {
-        let own = module(&file);
-        for used in code(&file).split("crate::").skip(1).flat_map(paths) {
-            if used[0] != own && layer(&used[0]) >= layer(&own) && !EXCEPTIONS.contains(&&*used.join("::")) {
+    for file in rust_files(Path::new("src")).into_iter().filter(|file| !file.starts_with("src/bin")) {
+        let own_module = module(&file);
+        for used in code_without_comments(&file).split("crate::").skip(1).flat_map(paths) {
+            if used[0] != own_module
+                && layer(&used[0]) >= layer(&own_module)
+                && !EXCEPTIONS.contains(&&*used.join("::"))
+            {
                 upward.push(format!("{} imports {}", file.display(), used.join("::")));
             }
         }
@@ -42,21 +45,21 @@ fn a_module_imports_only_from_lower_layers() {
 }
 
 #[test]
-fn sql_is_written_only_in_the_modules_for_it() {
+fn sql_appears_only_in_the_designated_modules() {
     let is_for_sql = |part: &OsStr| ["driver", "init", "sql", "statement"].iter().any(|name| part == *name);
-    for file in files(Path::new("src")).iter().filter(|file| !file.with_extension("").iter().any(is_for_sql)) {
-        let code = code(file);
+    for file in rust_files(Path::new("src")).iter().filter(|file| !file.with_extension("").iter().any(is_for_sql)) {
+        let code = code_without_comments(file);
         let sql: Vec<_> = SQL.into_iter().filter(|sql| code.contains(sql)).collect();
         assert!(sql.is_empty(), "{} has {sql:?}", file.display());
     }
 }
 
 /// A folder's files of Rust, at any depth.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let (folders, others): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
     let rust = others.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "rs"));
-    rust.chain(folders.iter().flat_map(|folder| files(folder))).collect()
+    rust.chain(folders.iter().flat_map(|folder| rust_files(folder))).collect()
 }
 
 /// `time` for `src/time.rs`, `job` for `src/job/due.rs`.
@@ -65,7 +68,7 @@ fn module(file: &Path) -> String {
 }
 
 /// A file without comments, and so without the examples in its documentation.
-fn code(file: &Path) -> String {
+fn code_without_comments(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }

@@ -29,18 +29,18 @@ fn every_link_between_pages_has_a_target_for_rustdoc() {
 }
 
 #[test]
-fn the_programs_in_the_comparison_are_those_that_are_tested() {
+fn the_comparison_page_shows_the_tested_programs_verbatim() {
     for program in ["docs/from_pymysqllock.py", "docs/from_pymysqllock.rs"] {
         assert!(read("docs/comparison.md").contains(&read(program)), "{program}");
     }
 }
 
 #[test]
-fn the_enum_in_the_guide_is_the_one_that_is_tested() {
+fn the_pools_page_shows_the_tested_enum_verbatim() {
     assert!(read("docs/pools.md").contains(&read("tests/compat/floors/shop/src/db.rs")));
 }
 
-fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
+fn files(folder: &str, extensions: &[&str]) -> Vec<PathBuf> {
     let mut folders = vec![PathBuf::from(folder)];
     let mut files = Vec::new();
     while let Some(folder) = folders.pop() {
@@ -48,7 +48,7 @@ fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
             let path = entry.expect("an entry").path();
             match path.extension() {
                 _ if path.is_dir() => folders.push(path),
-                Some(ending) if endings.iter().any(|other| *other == ending) => files.push(path),
+                Some(extension) if extensions.iter().any(|other| *other == extension) => files.push(path),
                 _ => {}
             }
         }
@@ -57,11 +57,11 @@ fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_example_is_listed_with_its_output() {
+fn every_example_has_a_heading_in_the_examples_readme() {
     let list = read("examples/README.md");
     for entry in fs::read_dir("examples").expect("a folder") {
         let path = entry.expect("an entry").path();
-        if path.is_dir() || path.extension().is_some_and(|ending| ending == "rs") {
+        if path.is_dir() || path.extension().is_some_and(|extension| extension == "rs") {
             let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
             assert!(list.contains(&format!("\n## `{name}`\n")), "{name} is not in examples/README.md");
         }

@@ -21,7 +21,7 @@ use testkit::{backend::DbConnection, logged::logged, world::*};
 
 use testkit::round_trips::statement_counts;
 
-type Clean = PooledConnection<CleanSessions<Manager>>;
+type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 type Outcome<T> = Result<T, NamedLockError>;
 
 /// A pool of one, whose connections are not looked at when they are checked out.
@@ -34,7 +34,7 @@ fn clean_pool_of<M: ManageConnection>(manager: M) -> Pool<M> {
 }
 
 /// What the check-in of `conn` logs at `warn`.
-fn warned_at_check_in(conn: Clean) -> Vec<String> {
+fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
     let entries = logged(|| drop(conn));
     entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect()
 }
@@ -50,42 +50,43 @@ fn rows(conn: &mut DbConnection, table: &str) -> Option<i64> {
 }
 
 #[test]
-fn a_lock_that_was_never_released_by_hand_is_free_and_logged() {
+fn check_in_releases_a_leaked_raw_lock_and_logs_a_warning() {
     let (pool, name) = (clean_pool(), fresh("leaked"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
     let entries = logged(|| drop(conn));
     let [warning] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!(warning.level, Level::Warn);
-    let text = format!("cleaned pooled connection {own}, in which raw SQL had left 1 named lock(s), 0 transaction(s)");
+    let text =
+        format!("cleaned pooled connection {own_id}, in which raw SQL had left 1 named lock(s), 0 transaction(s)");
     assert_eq!(warning.text, text);
     assert_eq!(warning.keys, ["connection", "locks", "transactions"]);
     assert_free(&name);
-    assert_eq!(id(&mut pool.get().unwrap()), own, "the connection is kept");
+    assert_eq!(id(&mut pool.get().unwrap()), own_id, "the connection is kept");
 }
 
 /// Without this, the test above could not fail.
 #[test]
-fn without_clean_sessions_it_is_held_on() {
+fn without_clean_sessions_a_leaked_raw_lock_stays_held() {
     let (pool, name) = (pool_of_one(), fresh("leaked_on"));
-    let own = {
+    let own_id = {
         let mut conn = pool.get().unwrap();
         get_lock(&mut conn, &name, 0);
         id(&mut conn)
     };
-    assert_eq!(holder(&name), Some(own));
+    assert_eq!(holder(&name), Some(own_id));
 }
 
 #[test]
-fn several_locks_and_one_taken_twice_are_free() {
+fn check_in_releases_several_locks_including_one_acquired_twice() {
     let (pool, [one, two]) = (clean_pool(), [fresh("leaked_a"), fresh("leaked_b")]);
     let mut conn = pool.get().unwrap();
     for name in [&one, &one, &two] {
         get_lock(&mut conn, name, 0);
     }
-    let warned = warned_at_check_in(conn);
-    assert!(warned[0].contains("left 3 named lock(s)"), "{warned:?}");
+    let warnings = warnings_at_check_in(conn);
+    assert!(warnings[0].contains("left 3 named lock(s)"), "{warnings:?}");
     [one, two].iter().for_each(|name| assert_free(name));
 }
 
@@ -95,55 +96,55 @@ fn a_transaction_begun_by_raw_sql_is_rolled_back_and_logged() {
     let table = table(&mut connect());
     for begin in ["BEGIN", "START TRANSACTION READ WRITE", "SET autocommit = 0"] {
         let mut conn = pool.get().unwrap();
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         conn.batch_execute(begin).unwrap();
         sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut conn).unwrap();
-        let warned = warned_at_check_in(conn);
-        assert!(warned[0].ends_with("left 0 named lock(s), 1 transaction(s)"), "{begin}: {warned:?}");
+        let warnings = warnings_at_check_in(conn);
+        assert!(warnings[0].ends_with("left 0 named lock(s), 1 transaction(s)"), "{begin}: {warnings:?}");
         assert_eq!(rows(&mut connect(), &table), Some(0), "{begin}");
         let mut conn = pool.get().unwrap();
         assert_eq!(rows(&mut conn, &table), Some(0), "{begin}: the same session sees it no more either");
-        assert_eq!(id(&mut conn), own, "the connection is kept");
+        assert_eq!(id(&mut conn), own_id, "the connection is kept");
     }
 }
 
 #[test]
-fn a_transaction_that_has_done_nothing_yet_is_ended_too() {
+fn check_in_also_ends_an_empty_transaction() {
     let pool = clean_pool();
     let mut conn = pool.get().unwrap();
     conn.batch_execute("BEGIN").unwrap();
-    assert_eq!(warned_at_check_in(conn).len(), 1);
-    assert!(warned_at_check_in(pool.get().unwrap()).is_empty(), "nothing is left the next time");
+    assert_eq!(warnings_at_check_in(conn).len(), 1);
+    assert!(warnings_at_check_in(pool.get().unwrap()).is_empty(), "nothing is left the next time");
 }
 
 #[test]
-fn a_session_with_nothing_left_in_it_is_not_logged() {
+fn check_in_of_a_clean_session_logs_no_warning() {
     let (pool, name) = (clean_pool(), fresh("clean"));
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<_> = conn.with_named_lock_transaction(&name, SOON, |_| Ok(()));
     outcome.unwrap();
-    assert!(warned_at_check_in(conn).is_empty());
+    assert!(warnings_at_check_in(conn).is_empty());
 }
 
 /// On MariaDB one, on MySQL two.
 #[test]
-fn a_check_in_is_as_many_round_trips_as_the_documentation_says() {
+fn check_in_takes_one_round_trip_on_mariadb_and_two_on_mysql() {
     let pool = clean_pool();
     drop(pool.get().unwrap());
     let first = statement_counts(&mut pool.get().unwrap());
     let second = statement_counts(&mut pool.get().unwrap());
     let mut conn = pool.get().unwrap();
-    let counting = {
+    let overhead = {
         let before = statement_counts(&mut conn);
         let after = statement_counts(&mut conn);
         (after.0 - before.0, after.1 - before.1)
     };
-    let check_in = (second.0 - first.0 - counting.0, second.1 - first.1 - counting.1);
+    let check_in = (second.0 - first.0 - overhead.0, second.1 - first.1 - overhead.1);
     assert_eq!(check_in, (if is_mysql() { 2 } else { 1 }, 0));
 }
 
 #[test]
-fn what_an_unwinding_that_was_caught_has_left_is_cleaned() {
+fn check_in_cleans_up_after_a_caught_panic() {
     let (pool, name) = (clean_pool(), fresh("caught"));
     let mut conn = pool.get().unwrap();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
@@ -152,24 +153,24 @@ fn what_an_unwinding_that_was_caught_has_left_is_cleaned() {
         panic_on_purpose()
     }));
     assert!(unwound.is_err());
-    assert_eq!(warned_at_check_in(conn).len(), 1);
+    assert_eq!(warnings_at_check_in(conn).len(), 1);
     assert_free(&name);
 }
 
 #[test]
-fn a_connection_that_comes_back_while_its_thread_panics_is_closed() {
+fn a_connection_checked_in_during_a_panic_is_closed() {
     let (pool, name) = (clean_pool(), fresh("panicking"));
-    let own = thread::scope(|scope| {
-        let own = id(&mut pool.get().unwrap());
+    let own_id = thread::scope(|scope| {
+        let own_id = id(&mut pool.get().unwrap());
         let panicked = scope.spawn(|| {
             let mut conn = pool.get().unwrap();
             get_lock(&mut conn, &name, 0);
             panic_on_purpose();
         });
         panicked.join().unwrap_err();
-        own
+        own_id
     });
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
     assert_free_soon(&name);
 }
 
@@ -177,25 +178,25 @@ fn a_connection_that_comes_back_while_its_thread_panics_is_closed() {
 fn a_killed_session_is_replaced() {
     let pool = clean_pool();
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
-    let warned = warned_at_check_in(conn);
-    assert!(warned[0].contains("could not be cleaned"), "{warned:?}");
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    let own_id = id(&mut conn);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
+    let warnings = warnings_at_check_in(conn);
+    assert!(warnings[0].contains("could not be cleaned"), "{warnings:?}");
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
 }
 
 /// `ROLLBACK` is refused in the middle of a distributed transaction.
 #[test]
-fn a_session_that_can_not_be_cleaned_is_closed() {
+fn a_session_that_cannot_be_cleaned_is_closed() {
     let (pool, name) = (clean_pool(), fresh("xa"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
     conn.batch_execute(&format!("XA START '{name}'")).unwrap();
-    let warned = warned_at_check_in(conn);
-    assert!(warned[0].contains("could not be cleaned"), "{warned:?}");
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    let warnings = warnings_at_check_in(conn);
+    assert!(warnings[0].contains("could not be cleaned"), "{warnings:?}");
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
     assert_free_soon(&name);
 }
 
@@ -209,21 +210,21 @@ impl Instrumentation for PanicsAlways {
 }
 
 #[test]
-fn a_panic_of_a_hook_costs_the_pool_no_place() {
+fn the_pool_replaces_a_connection_whose_hook_panics_at_check_in() {
     let (pool, name) = (clean_pool(), fresh("hook"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     get_lock(&mut conn, &name, 0);
     conn.set_instrumentation(PanicsAlways);
     drop(conn);
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
     assert_free_soon(&name);
 }
 
 /// A manager that an application wrote, which takes every connection back.
-struct TakesAll(Manager);
+struct NeverBrokenManager(Manager);
 
-impl ManageConnection for TakesAll {
+impl ManageConnection for NeverBrokenManager {
     type Connection = DbConnection;
     type Error = r2d2::Error;
 
@@ -241,19 +242,19 @@ impl ManageConnection for TakesAll {
 }
 
 #[test]
-fn a_transaction_that_diesel_knows_closes_the_connection() {
-    let pool = clean_pool_of(CleanSessions::new(TakesAll(Manager::new(server().url()))));
+fn a_connection_checked_in_with_an_open_diesel_transaction_is_closed() {
+    let pool = clean_pool_of(CleanSessions::new(NeverBrokenManager(Manager::new(server().url()))));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     begin(&mut conn).unwrap();
     drop(conn);
     let mut conn = pool.get().unwrap();
-    assert_ne!(id(&mut conn), own);
+    assert_ne!(id(&mut conn), own_id);
     conn.transaction(|conn| sql_query("DO 0").execute(conn)).unwrap();
 }
 
 #[test]
-fn the_test_transaction_of_a_pool_for_tests_is_kept_open() {
+fn check_in_keeps_the_transaction_of_test_customizer_open() {
     let (name, table) = (fresh("test_pool"), table(&mut connect()));
     let customizer: Box<dyn CustomizeConnection<DbConnection, r2d2::Error>> = Box::new(TestCustomizer);
     let builder = Pool::builder().max_size(1).connection_customizer(customizer);
@@ -261,8 +262,8 @@ fn the_test_transaction_of_a_pool_for_tests_is_kept_open() {
     let mut conn = pool.get().unwrap();
     sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut conn).unwrap();
     get_lock(&mut conn, &name, 0);
-    let warned = warned_at_check_in(conn);
-    assert!(warned[0].ends_with("left 1 named lock(s), 0 transaction(s)"), "{warned:?}");
+    let warnings = warnings_at_check_in(conn);
+    assert!(warnings[0].ends_with("left 1 named lock(s), 0 transaction(s)"), "{warnings:?}");
     assert_free(&name);
     assert_eq!(rows(&mut pool.get().unwrap(), &table), Some(1), "seen by the same session");
     assert_eq!(rows(&mut connect(), &table), Some(0), "and by nobody else");
@@ -283,7 +284,7 @@ fn sections_and_hand_offs_work_on_clean_sessions() {
 }
 
 /// Whether a transaction sees what others commit during it, as it does at the level `READ COMMITTED` only.
-fn sees_others(conn: &mut DbConnection, table: &str) -> bool {
+fn sees_concurrent_commits(conn: &mut DbConnection, table: &str) -> bool {
     conn.transaction(|conn| {
         let before = rows(conn, table);
         sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut connect())?;
@@ -298,14 +299,14 @@ fn transactions_after_a_check_in_have_the_isolation_level_of_their_session() {
     let table = table(&mut connect());
     drop(pool.get().unwrap());
     let mut conn = pool.get().unwrap();
-    assert!(!sees_others(&mut conn, &table), "REPEATABLE READ is the default");
+    assert!(!sees_concurrent_commits(&mut conn, &table), "REPEATABLE READ is the default");
     sql_query("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&mut conn).unwrap();
     drop(conn);
     let mut conn = pool.get().unwrap();
-    assert!(sees_others(&mut conn, &table), "the first");
-    assert!(sees_others(&mut conn, &table), "and the second");
+    assert!(sees_concurrent_commits(&mut conn, &table), "the first");
+    assert!(sees_concurrent_commits(&mut conn, &table), "and the second");
     drop(conn);
     let mut conn = pool.get().unwrap();
     sql_query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").execute(&mut conn).unwrap();
-    assert!(!sees_others(&mut conn, &table), "also where it was changed right after the check-out");
+    assert!(!sees_concurrent_commits(&mut conn, &table), "also where it was changed right after the check-out");
 }

@@ -10,56 +10,60 @@ use testkit::interrupting::InterruptingProxy;
 
 use testkit::{logged::logged, round_trips::session_status, world::*};
 
-type Clean = PooledConnection<CleanSessions<Manager>>;
+type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 
 /// Checks a connection in whose statements are interrupted from then on, as often as said, if their SQL contains a
 /// text. Tells the warnings, whether the connection was kept, and how many roll-backs its session has made.
-fn interrupted_at_check_in(times: u32, sql: &str, leave: fn(&mut Clean)) -> (Vec<String>, bool, i64) {
+fn interrupted_at_check_in(
+    times: u32,
+    sql: &str,
+    use_connection: fn(&mut CleanConnection),
+) -> (Vec<String>, bool, i64) {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let manager = CleanSessions::new(Manager::new(proxy.url()));
     let pool = Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON).build(manager).unwrap();
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
-    leave(&mut conn);
-    let before = roll_backs(&mut conn);
+    let own_id = id(&mut conn);
+    use_connection(&mut conn);
+    let before = rollbacks(&mut conn);
     proxy.interrupt(times, sql);
     let entries = logged(|| drop(conn));
     assert_eq!(proxy.interrupted(), times, "`{sql}`");
     let mut conn = pool.get().unwrap();
-    let warned = entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect();
-    (warned, id(&mut conn) == own, roll_backs(&mut conn) - before)
+    let warnings = entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect();
+    (warnings, id(&mut conn) == own_id, rollbacks(&mut conn) - before)
 }
 
-fn roll_backs(conn: &mut Clean) -> i64 {
+fn rollbacks(conn: &mut CleanConnection) -> i64 {
     session_status(conn, "Com_rollback")
 }
 
 /// What is interrupted: all that comes, or the statement by which MySQL tells whether a transaction is open.
 const STATEMENTS: [&str; 2] = ["", "SET @@transaction_isolation"];
 
-fn for_all(test: impl Fn(u32, &str)) {
+fn for_each_interruption(test: impl Fn(u32, &str)) {
     for sql in &STATEMENTS[..if is_mysql() { 2 } else { 1 }] {
         [1, 2, 4, 5, 9].into_iter().for_each(|times| test(times, sql));
     }
 }
 
 #[test]
-fn a_clean_session_is_kept_unchanged_and_not_logged_however_often_its_check_in_is_interrupted() {
-    for_all(|times, sql| {
+fn an_interrupted_check_in_keeps_a_clean_session_without_a_rollback_or_warning() {
+    for_each_interruption(|times, sql| {
         let seen = interrupted_at_check_in(times, sql, |_| ());
         assert_eq!(seen, (vec![], true, 0), "`{sql}` interrupted {times} times");
     });
 }
 
 #[test]
-fn what_raw_sql_has_left_is_cleaned_and_logged_however_often_the_check_in_is_interrupted() {
-    for_all(|times, sql| {
-        let (warned, kept, roll_backs) = interrupted_at_check_in(times, sql, |conn| {
+fn an_interrupted_check_in_still_cleans_up_after_raw_sql_and_logs_a_warning() {
+    for_each_interruption(|times, sql| {
+        let (warnings, kept, rollbacks) = interrupted_at_check_in(times, sql, |conn| {
             get_lock(conn, &fresh("left"), 0);
             conn.batch_execute("BEGIN").unwrap();
         });
-        let [warning] = warned.as_slice() else { panic!("`{sql}` interrupted {times} times: {warned:?}") };
+        let [warning] = warnings.as_slice() else { panic!("`{sql}` interrupted {times} times: {warnings:?}") };
         assert!(warning.ends_with("1 named lock(s), 1 transaction(s)"), "`{sql}` interrupted {times} times: {warning}");
-        assert_eq!((kept, roll_backs), (true, 1), "`{sql}` interrupted {times} times");
+        assert_eq!((kept, rollbacks), (true, 1), "`{sql}` interrupted {times} times");
     });
 }

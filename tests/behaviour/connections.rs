@@ -14,7 +14,7 @@ use testkit::{
 };
 
 /// Code that does not care which kind of connection it gets.
-fn held_inside<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
+fn is_held_inside_section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
     let outcome: Result<_, NamedLockError> = conn.with_named_lock(name, SOON, |conn| {
         let inside = conn.transaction(|conn| {
             sql_query("SELECT 1").execute(conn)?;
@@ -26,31 +26,31 @@ fn held_inside<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
 }
 
 #[test]
-fn a_plain_connection() {
+fn a_section_works_on_a_plain_connection() {
     let name = fresh("plain");
-    assert!(held_inside(&mut connect(), &name));
+    assert!(is_held_inside_section(&mut connect(), &name));
     assert_free(&name);
 }
 
 #[test]
-fn a_pooled_connection() {
+fn a_section_works_on_a_pooled_connection() {
     let (pool, name) = (pool_of_one(), fresh("pooled"));
-    assert!(held_inside(&mut pool.get().unwrap(), &name));
+    assert!(is_held_inside_section(&mut pool.get().unwrap(), &name));
     assert_free(&name);
 }
 
 #[test]
-fn the_connection_inside_a_pooled_one() {
+fn a_section_works_on_a_dereferenced_pooled_connection() {
     let (pool, name) = (pool_of_one(), fresh("deref"));
-    assert!(held_inside(&mut *pool.get().unwrap() as &mut DbConnection, &name));
+    assert!(is_held_inside_section(&mut *pool.get().unwrap() as &mut DbConnection, &name));
     assert_free(&name);
 }
 
 /// A manager that an application wrote, with nothing of Diesel's but the connection.
 #[derive(Debug)]
-struct OwnManager(ConnectionManager<DbConnection>);
+struct CustomManager(ConnectionManager<DbConnection>);
 
-impl ManageConnection for OwnManager {
+impl ManageConnection for CustomManager {
     type Connection = DbConnection;
     type Error = diesel::r2d2::Error;
 
@@ -70,38 +70,38 @@ impl ManageConnection for OwnManager {
 }
 
 #[test]
-fn a_connection_of_a_custom_manager() {
+fn a_section_works_on_a_connection_of_a_custom_manager() {
     let name = fresh("own_manager");
-    let manager = OwnManager(ConnectionManager::new(server().url()));
+    let manager = CustomManager(ConnectionManager::new(server().url()));
     let pool = Pool::builder().max_size(1).build(manager).unwrap();
-    assert!(held_inside(&mut pool.get().unwrap(), &name));
+    assert!(is_held_inside_section(&mut pool.get().unwrap(), &name));
     assert_free(&name);
 }
 
 #[test]
-fn a_pool_for_tests_whose_transactions_are_never_committed() {
+fn a_section_works_on_a_pool_with_test_customizer() {
     let name = fresh("test_pool");
     let pool = Pool::builder()
         .max_size(1)
         .connection_customizer(Box::new(TestCustomizer))
         .build(Manager::new(server().url()))
         .unwrap();
-    assert!(held_inside(&mut pool.get().unwrap(), &name));
+    assert!(is_held_inside_section(&mut pool.get().unwrap(), &name));
     assert_free(&name);
 }
 
 #[test]
-fn a_connection_that_caches_no_statements() {
+fn a_section_works_without_a_statement_cache() {
     let name = fresh("uncached");
     let mut conn = connect();
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
-    assert!(held_inside(&mut conn, &name));
+    assert!(is_held_inside_section(&mut conn, &name));
     assert_free(&name);
 }
 
 #[test]
-fn a_connection_over_tcp() {
+fn a_section_works_over_tcp() {
     let name = fresh("tcp");
-    assert!(held_inside(&mut DbConnection::establish(server().tcp_url()).unwrap(), &name));
+    assert!(is_held_inside_section(&mut DbConnection::establish(server().tcp_url()).unwrap(), &name));
     assert_free(&name);
 }

@@ -26,19 +26,19 @@ pub fn counters(conn: &mut DbConnection) -> BTreeMap<String, i64> {
 }
 
 /// How much `work` adds to each counter, besides what the counting itself adds.
-fn counted(conn: &mut DbConnection, work: impl Fn(&mut DbConnection)) -> BTreeMap<String, i64> {
+fn increments(conn: &mut DbConnection, work: impl Fn(&mut DbConnection)) -> BTreeMap<String, i64> {
     let difference = |conn: &mut DbConnection, work: &dyn Fn(&mut DbConnection)| {
         let before = counters(conn);
         work(conn);
         let after = counters(conn);
         after.into_iter().map(|(name, value)| (name.clone(), value - before[&name])).collect::<BTreeMap<_, _>>()
     };
-    let counting = difference(conn, &|_| ());
-    difference(conn, &work).into_iter().map(|(name, value)| (name.clone(), value - counting[&name])).collect()
+    let overhead = difference(conn, &|_| ());
+    difference(conn, &work).into_iter().map(|(name, value)| (name.clone(), value - overhead[&name])).collect()
 }
 
 #[track_caller]
-fn assert_two_round_trips(counted: &BTreeMap<String, i64>) {
+fn assert_two_round_trips(increments: &BTreeMap<String, i64>) {
     for (name, expected) in [
         ("Com_stmt_prepare", 0),
         ("Com_stmt_execute", 2),
@@ -47,23 +47,23 @@ fn assert_two_round_trips(counted: &BTreeMap<String, i64>) {
         ("Com_kill", 0),
         ("Questions", 2),
     ] {
-        assert_eq!(counted[name], expected, "{name} in {counted:?}");
+        assert_eq!(increments[name], expected, "{name} in {increments:?}");
     }
 }
 
 #[test]
-fn a_section_on_a_warm_connection_is_two_round_trips_and_no_prepare() {
+fn a_section_on_a_warm_connection_takes_two_round_trips_and_no_prepare() {
     let (mut conn, name) = (connect(), fresh("cost"));
     let section = |conn: &mut DbConnection| {
         conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
-    assert_two_round_trips(&counted(&mut conn, section));
+    assert_two_round_trips(&increments(&mut conn, section));
 }
 
 /// Timeouts of whole seconds have one statement, those with a part of a second another.
 #[test]
-fn names_and_timeouts_share_the_prepared_statements() {
+fn different_names_and_timeouts_reuse_the_prepared_statements() {
     let mut conn = connect();
     let run = |conn: &mut DbConnection, timeout| {
         let name = fresh("cost_shared");
@@ -72,7 +72,7 @@ fn names_and_timeouts_share_the_prepared_statements() {
     run(&mut conn, Duration::from_secs(1));
     run(&mut conn, Duration::from_millis(1));
     for timeout in [Duration::ZERO, SOON, Duration::from_millis(2), Duration::from_millis(1500), Duration::MAX] {
-        assert_two_round_trips(&counted(&mut conn, |conn| run(conn, timeout)));
+        assert_two_round_trips(&increments(&mut conn, |conn| run(conn, timeout)));
     }
 }
 
@@ -80,7 +80,7 @@ fn names_and_timeouts_share_the_prepared_statements() {
 /// server of its own, because MySQL does not describe the holder while any session runs a statement with a character
 /// beyond `utf8mb3`. That drops it.
 #[test]
-fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() {
+fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips() {
     let server = Server::start(server().product()).expect("a server");
     let connect = || DbConnection::establish(server.url()).expect("a connection");
     let (mut conn, mut elsewhere, name) = (connect(), connect(), fresh("cost_after"));
@@ -92,25 +92,27 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_is_two_round_trips_still() 
     for _ in 0..2 {
         let timeout = run(&mut conn, &name);
         assert!(matches!(timeout, Err(NamedLockError::Timeout { .. })), "{timeout:?}");
-        assert_two_round_trips(&counted(&mut conn, |conn| run(conn, &fresh("cost_free")).unwrap()));
+        assert_two_round_trips(&increments(&mut conn, |conn| run(conn, &fresh("cost_free")).unwrap()));
     }
 }
 
 /// Six of them are of Diesel's transaction, with or without a lock.
 #[test]
-fn a_section_with_a_transaction_is_eight_round_trips() {
+fn a_section_with_a_transaction_takes_eight_round_trips() {
     let (mut conn, name) = (connect(), fresh("cost_transaction"));
     let section = |conn: &mut DbConnection| {
         conn.with_named_lock_transaction(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
     };
     section(&mut conn);
-    let [alone, locked] =
-        [counted(&mut conn, |conn| conn.transaction(|_| QueryResult::Ok(())).unwrap()), counted(&mut conn, section)];
+    let [alone, locked] = [
+        increments(&mut conn, |conn| conn.transaction(|_| QueryResult::Ok(())).unwrap()),
+        increments(&mut conn, section),
+    ];
     assert_eq!((alone["Questions"], locked["Questions"]), (6, 8), "{locked:?}");
 }
 
 #[test]
-fn trying_in_vain_is_one_round_trip() {
+fn trying_a_busy_lock_takes_one_round_trip() {
     let (mut conn, name) = (connect(), fresh("cost_try"));
     let elsewhere = hold_elsewhere(&name);
     let try_it = |conn: &mut DbConnection| {
@@ -118,7 +120,7 @@ fn trying_in_vain_is_one_round_trip() {
         assert_eq!(busy, None);
     };
     try_it(&mut conn);
-    let counted = counted(&mut conn, try_it);
-    assert_eq!((counted["Questions"], counted["Com_stmt_prepare"]), (1, 0), "{counted:?}");
+    let increments = increments(&mut conn, try_it);
+    assert_eq!((increments["Questions"], increments["Com_stmt_prepare"]), (1, 0), "{increments:?}");
     drop(elsewhere);
 }

@@ -5,7 +5,7 @@ use diesel_named_lock::{NamedLock, NamedLockError};
 use testkit::{database::database, refusals::refusals, world::*};
 
 #[test]
-fn a_transaction_is_committed_exactly_if_it_ends_as_ok_or_lost() {
+fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
     let database = database();
     let mut observer = database.connect();
     observer.batch_execute("CREATE TABLE written (name VARCHAR(64)) ENGINE = InnoDB").unwrap();

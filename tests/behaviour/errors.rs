@@ -8,7 +8,7 @@ use url::Url;
 
 use testkit::{backend::DbConnection, world::*};
 
-fn timeout(conn: &mut DbConnection, name: &str) -> NamedLockError {
+fn timeout_error(conn: &mut DbConnection, name: &str) -> NamedLockError {
     let outcome: Result<(), NamedLockError> =
         conn.with_named_lock(name, Duration::ZERO, |_| unreachable!("it is held elsewhere"));
     outcome.unwrap_err()
@@ -22,9 +22,9 @@ fn holder_in(error: &NamedLockError) -> &SessionInfo {
 }
 
 /// MariaDB may omit a session's database and statement while other tests read the [`process_list`].
-fn timeout_with_details(name: &str) -> NamedLockError {
+fn timeout_error_with_details(name: &str) -> NamedLockError {
     wait_for_some("the holder's details", || {
-        Some(timeout(&mut connect(), name)).filter(|error| holder_in(error).database.is_some())
+        Some(timeout_error(&mut connect(), name)).filter(|error| holder_in(error).database.is_some())
     })
 }
 
@@ -33,7 +33,7 @@ fn a_timeout_names_the_holder_with_user_host_and_database() {
     let name = fresh("who");
     let elsewhere = hold_elsewhere(&name);
     wait_until_idle(elsewhere.id);
-    let error = timeout_with_details(&name);
+    let error = timeout_error_with_details(&name);
     let holder = holder_in(&error);
     let url = Url::parse(server().url()).unwrap();
     assert_eq!(holder.connection_id, elsewhere.id);
@@ -60,7 +60,7 @@ fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji(
         // Ends by the kill below.
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) /* 🔒 */").execute(&mut other)));
         wait_until("the statement to run", || is_in_state(id, "User sleep"));
-        let error = timeout(&mut connect(), &name);
+        let error = timeout_error(&mut connect(), &name);
         let holder = holder_in(&error);
         assert_eq!(holder.connection_id, elsewhere.id);
         assert!(holder.user.is_some() && holder.state_for.is_some(), "{holder:?}");
@@ -70,7 +70,7 @@ fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji(
 }
 
 #[test]
-fn a_timeout_tells_what_the_holder_runs() {
+fn a_timeout_reports_the_holders_current_statement() {
     let name = fresh("runs");
     let mut elsewhere = hold_elsewhere(&name);
     let id = elsewhere.id;
@@ -78,7 +78,7 @@ fn a_timeout_tells_what_the_holder_runs() {
         // Ends by the kill below.
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) AS slept").execute(&mut elsewhere.conn)));
         wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
-        let error = timeout_with_details(&name);
+        let error = timeout_error_with_details(&name);
         assert_eq!(holder_in(&error).statement.as_deref(), Some("SELECT SLEEP(60) AS slept"));
         assert!(error.to_string().contains("running `SELECT SLEEP(60) AS slept`"), "{error}");
         kill(id);
@@ -87,7 +87,7 @@ fn a_timeout_tells_what_the_holder_runs() {
 }
 
 #[test]
-fn without_privileges_a_timeout_gives_the_holders_id_alone() {
+fn without_privileges_a_timeout_reports_only_the_holders_id() {
     let (name, user) = (fresh("unseen"), format!("u{}", std::process::id()));
     let elsewhere = hold_elsewhere(&name);
     let mut url = Url::parse(server().url()).unwrap();
@@ -102,7 +102,7 @@ fn without_privileges_a_timeout_gives_the_holders_id_alone() {
     url.set_username(&user).unwrap();
     url.set_password(None).unwrap();
     url.set_path("/performance_schema");
-    let error = timeout(&mut DbConnection::establish(url.as_str()).unwrap(), &name);
+    let error = timeout_error(&mut DbConnection::establish(url.as_str()).unwrap(), &name);
     let holder = holder_in(&error);
     assert_eq!(holder.connection_id, elsewhere.id);
     assert_eq!((&holder.user, &holder.host, &holder.database), (&None, &None, &None));
@@ -124,7 +124,7 @@ fn errors_can_be_sent_to_other_threads_and_boxed() {
 }
 
 #[test]
-fn code_with_diesels_own_error_gets_ours_inside_it() {
+fn a_lock_error_is_wrapped_in_query_builder_error_for_a_query_result() {
     let name = fresh("query_result");
     let _elsewhere = hold_elsewhere(&name);
     let outcome: QueryResult<()> = connect().with_named_lock(&name, Duration::ZERO, |_| Ok(()));
@@ -138,7 +138,7 @@ fn code_with_diesels_own_error_gets_ours_inside_it() {
 }
 
 #[test]
-fn an_error_of_ours_that_travelled_inside_diesels_comes_out_as_it_was() {
+fn a_lock_error_survives_conversion_to_a_diesel_error_and_back() {
     let name = fresh("travelled");
     let _elsewhere = hold_elsewhere(&name);
     let busy = |conn: &mut DbConnection| -> QueryResult<()> { conn.with_named_lock(&name, Duration::ZERO, |_| Ok(())) };
@@ -147,7 +147,7 @@ fn an_error_of_ours_that_travelled_inside_diesels_comes_out_as_it_was() {
 }
 
 #[test]
-fn an_error_of_diesel_survives_the_way_through_ours_and_back() {
+fn a_diesel_error_survives_conversion_to_a_lock_error_and_back() {
     let back = Diesel::from(NamedLockError::from(Diesel::NotFound));
     assert_eq!(back, Diesel::NotFound);
 }
@@ -155,9 +155,9 @@ fn an_error_of_diesel_survives_the_way_through_ours_and_back() {
 #[test]
 fn the_servers_own_error_is_kept_as_the_source() {
     let (mut conn, name) = (connect(), fresh("source"));
-    let own = id(&mut conn);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    let own_id = id(&mut conn);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |_| Ok(()));
     let error = outcome.unwrap_err();
     assert!(
@@ -168,12 +168,12 @@ fn the_servers_own_error_is_kept_as_the_source() {
 }
 
 #[test]
-fn only_errors_after_which_a_retry_makes_sense_are_transient() {
+fn a_timeout_is_transient_but_an_invalid_name_and_not_found_are_not() {
     let transient = |error: &NamedLockError| (error.is_timeout(), error.is_transient());
     let mut conn = connect();
     let name = fresh("transient");
     let elsewhere = hold_elsewhere(&name);
-    assert_eq!(transient(&timeout(&mut conn, &name)), (true, true));
+    assert_eq!(transient(&timeout_error(&mut conn, &name)), (true, true));
     drop(elsewhere);
     let invalid: Result<(), NamedLockError> = conn.with_named_lock("", SOON, |_| Ok(()));
     assert_eq!(transient(&invalid.unwrap_err()), (false, false));

@@ -23,7 +23,7 @@ use crate::cost::counters;
 
 /// Why the statement that acquires gives MySQL and MariaDB different timeouts.
 #[test]
-fn mysql_rounds_a_timeout_below_half_a_second_to_none_and_mariadb_does_not() {
+fn only_mysql_rounds_a_timeout_below_half_a_second_down_to_zero() {
     let name = fresh("rounding");
     let _elsewhere = hold_elsewhere(&name);
     let query = format!("SELECT GET_LOCK('{name}', 0.45) AS number");
@@ -42,14 +42,14 @@ fn mysql_rounds_a_timeout_below_half_a_second_to_none_and_mariadb_does_not() {
 
 /// How the same statement tells the two apart.
 #[test]
-fn only_mariadb_reads_its_own_kind_of_comment() {
+fn only_mariadb_executes_a_mariadb_specific_comment() {
     let expected = if is_mysql() { 0 } else { 1 };
     assert_eq!(number(&mut connect(), "SELECT 0 /*M! + 1 */ AS number"), Some(expected));
 }
 
 /// Why "for ever" is a large number.
 #[test]
-fn a_negative_timeout_is_no_lock_on_mariadb() {
+fn get_lock_with_a_negative_timeout_returns_null_on_mariadb() {
     let name = fresh("negative");
     let expected = is_mysql().then_some(1);
     assert_eq!(number(&mut connect(), &format!("SELECT GET_LOCK('{name}', -1) AS number")), expected);
@@ -57,14 +57,14 @@ fn a_negative_timeout_is_no_lock_on_mariadb() {
 
 /// Why `hashed` names are lower case, and `all_of` refuses names that differ only in case.
 #[test]
-fn letter_case_tells_locks_apart_on_mariadb_only() {
+fn lock_names_are_case_sensitive_on_mariadb_only() {
     let name = fresh("case");
     let _elsewhere = hold_elsewhere(&name);
     assert_eq!(get_lock(&mut connect(), &name.to_uppercase(), 0), Some(i64::from(!is_mysql())));
 }
 
 #[test]
-fn accents_composed_characters_and_trailing_blanks_tell_locks_apart() {
+fn accents_unicode_composition_and_trailing_spaces_distinguish_lock_names() {
     for (one, other) in [("ärger", "arger"), ("ärger", "a\u{308}rger"), ("anger", "anger ")] {
         let head = fresh("apart");
         let _elsewhere = hold_elsewhere(&format!("{head}_{one}"));
@@ -74,21 +74,21 @@ fn accents_composed_characters_and_trailing_blanks_tell_locks_apart() {
 
 /// Why a name in another program is best ASCII. (A section sends UTF-8, whatever the session's character set.)
 #[test]
-fn a_latin1_client_meets_a_lock_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_mysql() {
+fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_mysql() {
     let tail = fresh("latin1");
     let _elsewhere = hold_elsewhere(&format!("ä{tail}"));
     let mut client = connect();
     client.batch_execute("SET NAMES latin1").unwrap();
-    for (bytes, meets) in [("C3A4", !is_mysql()), ("E4", is_mysql())] {
+    for (bytes, is_same_lock) in [("C3A4", !is_mysql()), ("E4", is_mysql())] {
         let query = format!("SELECT GET_LOCK(CONCAT(_latin1 X'{bytes}', '{tail}'), 0) AS number");
-        assert_eq!(number(&mut client, &query), Some(i64::from(!meets)), "{bytes}");
+        assert_eq!(number(&mut client, &query), Some(i64::from(!is_same_lock)), "{bytes}");
     }
 }
 
 /// How `all_of` finds one place for all names that MySQL takes for one: by a fixed table (`name/folding.rs`) of what
 /// `char::to_lowercase` gives, its first character.
 #[test]
-fn mysql_folds_no_two_characters_into_one_that_rust_keeps_apart() {
+fn characters_with_the_same_lowercase_on_the_server_have_the_same_lowercase_in_rust() {
     #[derive(QueryableByName)]
     struct Folded {
         #[diesel(sql_type = Text)]
@@ -110,7 +110,7 @@ fn mysql_folds_no_two_characters_into_one_that_rust_keeps_apart() {
 }
 
 #[test]
-fn get_lock_folds_as_the_server_folds_text() {
+fn get_lock_folds_case_like_the_lower_function_on_mysql_only() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İ", "i"), ("Ä", "ä"), ("ς", "σ"), ("ß", "ss")] {
         let (one, other) = (fresh(one), fresh(other));
         let tail = one.split_once('_').unwrap().1;
@@ -136,7 +136,7 @@ fn a_lock_taken_twice_needs_two_releases() {
 }
 
 #[test]
-fn a_lock_survives_whatever_ends_a_transaction() {
+fn a_lock_survives_explicit_and_implicit_ends_of_a_transaction() {
     let (mut conn, name, table) = (connect(), fresh("survives"), fresh("t"));
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let (create, drop) = (format!("CREATE TABLE {table} (a INT)"), format!("DROP TABLE {table}"));
@@ -173,9 +173,9 @@ fn diesels_pool_closes_a_connection_whose_transaction_manager_is_in_error() {
 fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
     let pool = Pool::builder().max_size(1).test_on_check_out(false).build(Manager::new(server().url())).unwrap();
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    let own_id = id(&mut conn);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     assert!(sql_query("DO 0").execute(&mut conn).is_err());
     drop(conn);
     assert!(sql_query("DO 0").execute(&mut pool.get().unwrap()).is_err(), "the dead connection is served again");
@@ -186,21 +186,21 @@ fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
 fn switching_diesels_statement_cache_off_and_on_empties_it() {
     let mut conn = connect();
     let prepared = |conn: &mut DbConnection| counters(conn)["Com_stmt_prepare"];
-    let typed = |conn: &mut DbConnection| plain_get_lock(conn, &fresh("cache")).unwrap();
-    typed(&mut conn);
+    let run_cached_query = |conn: &mut DbConnection| run_cached_get_lock(conn, &fresh("cache")).unwrap();
+    run_cached_query(&mut conn);
     let warm = prepared(&mut conn);
-    typed(&mut conn);
+    run_cached_query(&mut conn);
     // Reading the counter is a prepare, too.
     assert_eq!(prepared(&mut conn), warm + 1);
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
-    typed(&mut conn);
+    run_cached_query(&mut conn);
     assert_eq!(prepared(&mut conn), warm + 3);
 }
 
 /// How a test transaction is told from an open one.
 #[test]
-fn diesel_does_not_call_a_connection_in_a_test_transaction_broken() {
+fn diesel_reports_an_open_transaction_as_broken_but_not_a_test_transaction() {
     let mut conn = connect();
     conn.begin_test_transaction().unwrap();
     assert!(!AnsiTransactionManager::is_broken_transaction_manager(&mut conn));
@@ -211,7 +211,7 @@ fn diesel_does_not_call_a_connection_in_a_test_transaction_broken() {
 
 /// Why sections clean up by themselves: at check-in, Diesel and r2d2 see neither a lock nor a raw `BEGIN`.
 #[test]
-fn a_pool_takes_a_connection_back_with_its_locks() {
+fn a_connection_keeps_its_locks_when_it_returns_to_the_pool() {
     let (pool, name) = (pool_of_one(), fresh("leak"));
     let mut conn = pool.get().unwrap();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
@@ -222,28 +222,28 @@ fn a_pool_takes_a_connection_back_with_its_locks() {
 
 define_sql_function! { #[sql_name = "GET_LOCK"] fn cached_get_lock(name: Text, seconds: Integer) -> Nullable<Integer>; }
 
-fn plain_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Option<i32>> {
+fn run_cached_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Option<i32>> {
     diesel::select(cached_get_lock(name, NEVER.as_secs() as i32)).get_result(conn)
 }
 
 /// Why the statement cache is emptied after a failure: this is what happens otherwise, on every deadlock.
 #[test]
-fn a_cached_get_lock_that_failed_hangs_at_the_retry_with_libmariadb_only() {
+fn retrying_a_failed_cached_get_lock_hangs_with_libmariadb_only() {
     let with_libmariadb = fs::read_to_string("/proc/self/maps").unwrap().contains("libmariadb");
     let (ours, theirs) = (fresh("hang_ours"), fresh("hang_theirs"));
     let (mut one, mut other) = (connect(), connect());
     let (id_of_one, id_of_other) = (id(&mut one), id(&mut other));
-    assert_eq!(plain_get_lock(&mut one, &ours).unwrap(), Some(1));
-    assert_eq!(plain_get_lock(&mut other, &theirs).unwrap(), Some(1));
+    assert_eq!(run_cached_get_lock(&mut one, &ours).unwrap(), Some(1));
+    assert_eq!(run_cached_get_lock(&mut other, &theirs).unwrap(), Some(1));
     let (victims, victim) = mpsc::channel();
     for (mut conn, id, wanted) in [(one, id_of_one, &theirs), (other, id_of_other, &ours)] {
         let (victims, wanted) = (victims.clone(), wanted.clone());
         thread::spawn(move || {
-            if plain_get_lock(&mut conn, &wanted).is_err() {
+            if run_cached_get_lock(&mut conn, &wanted).is_err() {
                 let (retries, retried) = mpsc::channel();
                 victims.send((id, retried)).unwrap();
                 // A name that is free.
-                let _ = retries.send(plain_get_lock(&mut conn, &fresh("hang_retry")));
+                let _ = retries.send(run_cached_get_lock(&mut conn, &fresh("hang_retry")));
             }
         });
     }

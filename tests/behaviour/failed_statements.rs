@@ -29,10 +29,10 @@ use testkit::{
 
 type Pooled = PooledConnection<Manager>;
 type Query = fn(&mut Pooled) -> QueryResult<f64>;
-type Form = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
+type Method = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
 
 /// The forms that see the closure's `Err`.
-const FALLIBLE_FORMS: [Form; 11] = [
+const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
     |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
     |lock, pool, query| lock.run_transaction(&mut pool.get().unwrap(), query),
@@ -46,7 +46,7 @@ const FALLIBLE_FORMS: [Form; 11] = [
     |lock, pool, query| NamedLockPool::new(pool.clone()).acquire(lock)?.transaction(query),
 ];
 
-const OTHER_FORMS: [Form; 4] = [
+const OTHER_METHODS: [Method; 4] = [
     |lock, pool, query| lock.section(&mut pool.get().unwrap(), query)?.value,
     |lock, pool, query| query(&mut lock.acquire(pool.get().unwrap()).unwrap()),
     |lock, pool, query| NamedLockPool::new(pool.clone()).section(lock, query)?.value,
@@ -62,37 +62,37 @@ fn handle_failure(conn: &mut Pooled) -> QueryResult<f64> {
     Ok(0.0)
 }
 
-fn sold_out(conn: &mut Pooled) -> QueryResult<f64> {
+fn fail_without_sql_error(conn: &mut Pooled) -> QueryResult<f64> {
     same_query(conn).and(Err(NotFound))
 }
 
 /// In each form, runs a section with `fail` and checks its result. The session can then execute that statement again.
-fn assert_cache_is_cleared(forms: &'static [Form], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
+fn assert_cache_is_cleared(methods: &'static [Method], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
     assert_no_hang(move || {
         let (lock, pool) = (lock(), pool_of_one());
         let session = id(&mut pool.get().unwrap());
-        for form in forms {
-            assert!(is_expected(form(&lock, &pool, fail)));
+        for method in methods {
+            assert!(is_expected(method(&lock, &pool, fail)));
             assert_eq!(same_query(&mut pool.get().unwrap()), Ok(1.0));
-            assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
+            assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
         }
         assert_eq!(id(&mut pool.get().unwrap()), session);
     });
 }
 
 #[test]
-fn every_form_that_sees_the_error_clears_the_statement_cache() {
-    assert_cache_is_cleared(&FALLIBLE_FORMS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
+fn every_method_that_sees_the_closures_error_clears_the_statement_cache() {
+    assert_cache_is_cleared(&FALLIBLE_METHODS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
 }
 
 #[test]
 fn section_and_guards_clear_the_statement_cache() {
-    assert_cache_is_cleared(&OTHER_FORMS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
+    assert_cache_is_cleared(&OTHER_METHODS, failing_query, |result| matches!(result, Err(DatabaseError(..))));
 }
 
 #[test]
 fn a_failure_that_the_closure_handles_clears_the_statement_cache() {
-    assert_cache_is_cleared(&FALLIBLE_FORMS, handle_failure, |result| result.is_ok());
+    assert_cache_is_cleared(&FALLIBLE_METHODS, handle_failure, |result| result.is_ok());
 }
 
 #[test]
@@ -111,9 +111,9 @@ fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
     assert_no_hang(|| {
         let (lock, pool) = (lock(), pool_of_one());
         assert_eq!(lock.run(&mut pool.get().unwrap(), same_query), Ok(1.0));
-        for form in FALLIBLE_FORMS.iter().chain(&OTHER_FORMS) {
+        for method in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS) {
             assert!(failing_query(&mut pool.get().unwrap()).is_err());
-            assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
+            assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
         }
     });
 }
@@ -258,7 +258,7 @@ fn the_cache_is_cleared_before_a_hand_off() {
 
 #[test]
 fn an_error_without_a_failed_statement_keeps_the_cache_at_a_hand_off() {
-    let (results, prepared) = hand_off_between(false, &[sold_out, same_query]);
+    let (results, prepared) = hand_off_between(false, &[fail_without_sql_error, same_query]);
     assert_eq!(results, [Err(NotFound), Ok(1.0)]);
     assert_eq!(prepared, hand_off_between(false, &[same_query, same_query]).1);
 }
@@ -276,9 +276,9 @@ fn round_trips_on(pool: &Pool<Manager>, work: impl FnOnce()) -> (i64, i64) {
 fn an_error_without_a_failed_statement_costs_no_round_trip() {
     // What is left of a finite timeout may need another statement.
     let (lock, pool) = (lock().wait_forever(), pool_of_one());
-    for (index, form) in FALLIBLE_FORMS.iter().chain(&OTHER_FORMS).enumerate() {
-        let succeed = || assert_eq!(form(&lock, &pool, same_query), Ok(1.0));
-        let fail = || assert_eq!(form(&lock, &pool, sold_out), Err(NotFound));
+    for (index, method) in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS).enumerate() {
+        let succeed = || assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
+        let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
         succeed();
         let (executed, prepared) = round_trips_on(&pool, succeed);
         // A prepared transaction ends with Diesel's `ROLLBACK`, which takes three round trips, and its `COMMIT` one.
@@ -289,7 +289,7 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
 }
 
 #[test]
-fn a_failed_statement_costs_three_round_trips_and_the_cached_statements() {
+fn a_failed_statement_adds_three_round_trips_and_clears_the_cache() {
     let (mut conn, lock) = (connect(), lock());
     let succeed = |conn: &mut DbConnection| assert_eq!(lock.run(conn, same_query), Ok(1.0));
     let fail = |conn: &mut DbConnection| assert!(lock.run(conn, failing_query).is_err());
@@ -305,7 +305,7 @@ fn a_failed_statement_costs_three_round_trips_and_the_cached_statements() {
 }
 
 #[test]
-fn a_refusal_sends_nothing_after_a_failed_statement() {
+fn a_refused_section_sends_nothing_even_after_a_failed_statement() {
     let (mut conn, lock) = (connect(), lock());
     assert_eq!(lock.run(&mut conn, same_query), Ok(1.0));
     begin(&mut conn).unwrap();
@@ -321,21 +321,21 @@ thread_local! {
     static SEEN_FAILURES: Cell<usize> = const { Cell::new(0) };
 }
 
-fn own_hook(event: InstrumentationEvent<'_>) {
+fn application_hook(event: InstrumentationEvent<'_>) {
     if let InstrumentationEvent::FinishQuery { error: Some(_), .. } = event {
         SEEN_FAILURES.set(SEEN_FAILURES.get() + 1);
     }
 }
 
 #[test]
-fn a_hook_of_the_application_stays_and_every_error_then_clears_the_cache() {
+fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
     // The default is global, but the connections of other tests must not get a hook.
-    set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(own_hook) as _)).unwrap();
+    set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(application_hook) as _)).unwrap();
     assert_no_hang(|| {
         let (lock, mut before, mut after) = (lock(), connect(), connect());
-        before.set_instrumentation(own_hook);
+        before.set_instrumentation(application_hook);
         assert_eq!(lock.run(&mut after, same_query), Ok(1.0));
-        after.set_instrumentation(own_hook);
+        after.set_instrumentation(application_hook);
         WANTS_DEFAULT_HOOK.set(true);
         for mut conn in [before, after, connect()] {
             assert!(lock.run(&mut conn, failing_query).is_err());
@@ -348,12 +348,14 @@ fn a_hook_of_the_application_stays_and_every_error_then_clears_the_cache() {
 }
 
 #[test]
-fn with_a_hook_of_the_application_every_form_that_sees_the_error_clears_the_cache() {
-    fn fail_under_own_hook(conn: &mut Pooled) -> QueryResult<f64> {
-        conn.set_instrumentation(own_hook);
+fn with_an_application_hook_every_method_that_sees_the_error_clears_the_cache() {
+    fn fail_with_application_hook(conn: &mut Pooled) -> QueryResult<f64> {
+        conn.set_instrumentation(application_hook);
         failing_query(conn)
     }
-    assert_cache_is_cleared(&FALLIBLE_FORMS, fail_under_own_hook, |result| matches!(result, Err(DatabaseError(..))));
+    assert_cache_is_cleared(&FALLIBLE_METHODS, fail_with_application_hook, |result| {
+        matches!(result, Err(DatabaseError(..)))
+    });
 }
 
 diesel::table! { members { id -> Integer, email -> Text, visits -> Integer } }
@@ -363,7 +365,7 @@ fn lock_member(conn: &mut DbConnection, email: &str) -> QueryResult<Vec<i32>> {
 }
 
 #[test]
-fn a_service_on_a_default_pool_survives_200_deadlocks_and_timeouts_on_rows() {
+fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts() {
     assert_no_hang(|| {
         let database = database();
         let rows = Vec::from_iter((0..200).map(|id| format!("({id}, '{id}@example.org', 0)"))).join(", ");

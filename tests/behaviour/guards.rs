@@ -25,42 +25,42 @@ fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(SOON)
 }
 
-fn own(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection<Db>>) -> u64 {
+fn own_id(guard: &NamedLockGuard<impl diesel_named_lock::NamedLockConnection<Db>>) -> u64 {
     guard.connection_id().get()
 }
 
 #[test]
 fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
     let (mut conn, name) = (connect(), fresh("guard"));
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let mut guard = lock(&name).acquire(conn).unwrap();
-    assert_eq!(holder(&name), Some(own));
-    assert_eq!(guard.connection_id(), ConnectionId::from(own));
+    assert_eq!(holder(&name), Some(own_id));
+    assert_eq!(guard.connection_id(), ConnectionId::from(own_id));
     assert_eq!(guard.names(), [LockName::new(&*name).unwrap()]);
-    assert_eq!(id(&mut *guard), own, "all of Diesel can be used on it");
+    assert_eq!(id(&mut *guard), own_id, "all of Diesel can be used on it");
     assert!(guard.still_holds().unwrap());
     let mut conn = guard.release().unwrap();
     assert_free(&name);
-    assert_eq!(id(&mut conn), own);
+    assert_eq!(id(&mut conn), own_id);
 }
 
 #[test]
-fn a_guard_is_two_round_trips_on_a_warm_connection() {
+fn a_guard_takes_two_round_trips_on_a_warm_connection() {
     let name = fresh("guard_cost");
     let cycle = |conn: DbConnection| lock(&name).acquire(conn).unwrap().release().unwrap();
     let mut conn = cycle(connect());
-    let counting = [statement_counts(&mut conn), statement_counts(&mut conn)];
+    let baseline = [statement_counts(&mut conn), statement_counts(&mut conn)];
     let mut conn = cycle(conn);
     let after = statement_counts(&mut conn);
-    let of_counting = counting[1].0 - counting[0].0;
-    assert_eq!((after.0 - counting[1].0 - of_counting, after.1 - counting[1].1), (2, counting[1].1 - counting[0].1));
+    let overhead = baseline[1].0 - baseline[0].0;
+    assert_eq!((after.0 - baseline[1].0 - overhead, after.1 - baseline[1].1), (2, baseline[1].1 - baseline[0].1));
 }
 
 #[test]
 fn a_lock_is_free_and_the_connection_healthy_after_its_guard_was_dropped() {
     let (pool, name) = (pool_of_one(), fresh("guard_drop"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
-    assert_eq!(holder(&name), Some(own(&guard)));
+    assert_eq!(holder(&name), Some(own_id(&guard)));
     drop(guard);
     assert_free(&name);
     assert_healthy(&pool, &name);
@@ -80,7 +80,7 @@ fn a_lock_is_free_after_a_panic_that_drops_its_guard() {
 }
 
 #[test]
-fn a_thread_that_ends_drops_its_guard() {
+fn a_guard_dropped_on_another_thread_releases_its_lock() {
     let (pool, name) = (pool_of_one(), fresh("guard_thread"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
     thread::spawn(move || assert!(guard.names().len() == 1)).join().unwrap();
@@ -89,41 +89,41 @@ fn a_thread_that_ends_drops_its_guard() {
 }
 
 #[test]
-fn a_guard_that_is_forgotten_gives_no_pool_its_lock() {
+fn a_forgotten_guard_keeps_its_lock_and_never_returns_its_connection_to_the_pool() {
     let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(SOON);
     let (pool, name) = (pool.build(Manager::new(server().url())).unwrap(), fresh("guard_forgotten"));
     let guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
-    let own = own(&guard);
+    let own_id = own_id(&guard);
     mem::forget(guard);
     let mut other = pool.get().unwrap();
-    assert_ne!(id(&mut other), own);
+    assert_ne!(id(&mut other), own_id);
     assert!(pool.get_timeout(Duration::from_millis(200)).is_err(), "the connection does not come back");
-    assert_eq!(holder(&name), Some(own));
-    kill(own);
+    assert_eq!(holder(&name), Some(own_id));
+    kill(own_id);
     assert_free_soon(&name);
 }
 
 #[test]
-fn a_lock_that_was_not_free_gives_the_connection_back_with_its_holder() {
+fn a_timeout_returns_the_connection_and_names_the_holder() {
     let (mut conn, name) = (connect(), fresh("guard_busy"));
-    let (elsewhere, own) = (hold_elsewhere(&name), id(&mut conn));
+    let (elsewhere, own_id) = (hold_elsewhere(&name), id(&mut conn));
     let GuardError { mut conn, error } = lock(&name).no_wait().acquire(conn).unwrap_err();
     let NamedLockError::Timeout { holder: Some(found), .. } = &error else { panic!("{error:?}") };
     assert_eq!(found.connection_id, ConnectionId::from(elsewhere.id));
-    assert_eq!(id(&mut conn), own);
+    assert_eq!(id(&mut conn), own_id);
     drop(elsewhere);
     assert_free_soon(&name);
     lock(&name).acquire(conn).unwrap().release().unwrap();
 }
 
 #[test]
-fn a_guard_is_released_by_another_thread_than_acquired_it() {
-    let (name, passed) = (fresh("guard_moved"), fresh("guard_still"));
+fn a_guard_can_be_used_and_released_on_other_threads() {
+    let (name, other_name) = (fresh("guard_moved"), fresh("guard_still"));
     let guard = lock(&name).acquire(connect()).unwrap();
-    let session = own(&guard);
+    let session = own_id(&guard);
     let moved = thread::spawn(move || {
         let mut guard = guard;
-        let held = guard.with_named_lock(&passed, SOON, |_| Ok::<_, NamedLockError>(holder(&passed))).unwrap();
+        let held = guard.with_named_lock(&other_name, SOON, |_| Ok::<_, NamedLockError>(holder(&other_name))).unwrap();
         (guard.still_holds().unwrap(), held, guard)
     });
     let (still_holds, held, guard) = moved.join().unwrap();
@@ -134,7 +134,7 @@ fn a_guard_is_released_by_another_thread_than_acquired_it() {
 }
 
 #[test]
-fn what_is_open_is_rolled_back_before_the_release() {
+fn an_open_transaction_is_rolled_back_and_reported_by_the_release() {
     let (name, table) = (fresh("guard_open"), fresh("guard_open"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let mut guard = lock(&name).acquire(connect()).unwrap();
@@ -159,23 +159,23 @@ fn the_error_of_a_dropped_guard_is_logged_at_warn() {
 }
 
 #[test]
-fn a_guard_whose_session_was_killed_says_so_and_its_pool_replaces_the_connection() {
+fn a_guard_reports_a_killed_session_and_the_pool_replaces_the_connection() {
     let (pool, name) = (pool_of_one(), fresh("guard_killed"));
     let mut guard = lock(&name).acquire(pool.get().unwrap()).unwrap();
-    let own = own(&guard);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    let own_id = own_id(&guard);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     assert!(matches!(guard.still_holds(), Err(NamedLockError::Database(_))));
     let failed = guard.release().err().unwrap();
     assert!(matches!(failed.error, NamedLockError::Lost { .. }), "{failed:?}");
     drop(failed);
     assert_free(&name);
     assert_healthy(&pool, &name);
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
 }
 
 #[test]
-fn a_guard_whose_lock_was_released_by_hand_holds_it_no_more() {
+fn a_guard_reports_a_lock_released_by_raw_sql_as_lost() {
     let name = fresh("guard_by_hand");
     let mut guard = lock(&name).acquire(connect()).unwrap();
     release_lock(&mut *guard, &name);
@@ -196,12 +196,12 @@ fn a_guard_whose_connection_was_swapped_kills_the_session_that_holds_the_lock() 
 }
 
 #[test]
-fn a_guards_connection_has_sections_over_other_locks_and_refuses_its_own() {
+fn a_guards_connection_allows_sections_on_other_locks_but_not_on_the_guarded_lock() {
     let (name, other) = (fresh("guard_outer"), fresh("guard_inner"));
     let mut guard = lock(&name).acquire(connect()).unwrap();
-    let own = own(&guard);
+    let own_id = own_id(&guard);
     let both = guard.with_named_lock(&other, SOON, |_| Ok::<_, NamedLockError>((holder(&name), holder(&other))));
-    assert_eq!(both.unwrap(), (Some(own), Some(own)));
+    assert_eq!(both.unwrap(), (Some(own_id), Some(own_id)));
     assert_free(&other);
     let again = guard.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(()));
     assert!(matches!(again, Err(NamedLockError::AlreadyHeld { .. })), "{again:?}");
@@ -210,7 +210,7 @@ fn a_guards_connection_has_sections_over_other_locks_and_refuses_its_own() {
 }
 
 #[test]
-fn a_lock_that_this_very_connection_holds_is_refused_and_still_held() {
+fn acquiring_an_already_held_lock_fails_unless_reentrant_and_leaves_it_held() {
     let name = fresh("guard_already");
     let mut conn = connect();
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
@@ -227,9 +227,9 @@ fn one_guard_holds_several_locks() {
     let names = [fresh("guard_a"), fresh("guard_b"), fresh("guard_c")];
     let lock = NamedLock::all_of(names.iter().map(|name| &**name)).unwrap();
     let mut guard = lock.acquire(connect()).unwrap();
-    let own = own(&guard);
+    let own_id = own_id(&guard);
     assert_eq!(guard.names(), lock.names());
-    assert!(names.iter().all(|name| holder(name) == Some(own)));
+    assert!(names.iter().all(|name| holder(name) == Some(own_id)));
     assert!(guard.still_holds().unwrap());
     release_lock(&mut *guard, &names[1]);
     assert!(!guard.still_holds().unwrap());
@@ -239,17 +239,17 @@ fn one_guard_holds_several_locks() {
 }
 
 #[test]
-fn a_connection_on_which_no_guard_can_begin_comes_back_as_it_was() {
+fn acquire_fails_for_an_open_transaction_an_invalid_idle_limit_or_a_dead_session() {
     let name = fresh("guard_refused");
     let mut conn = connect();
     begin(&mut conn).unwrap();
     let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
     assert!(matches!(error, NamedLockError::OpenTransaction { depth: 1, .. }), "{error:?}");
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let failed = lock(&name).idle_limit(Duration::ZERO).acquire(connect()).unwrap_err();
     assert!(matches!(failed.error, NamedLockError::InvalidIdleLimit(_)), "{failed:?}");
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     assert!(sql_query("DO 0").execute(&mut conn).is_err());
     let failed = lock(&name).acquire(conn).unwrap_err();
     assert!(
@@ -260,7 +260,7 @@ fn a_connection_on_which_no_guard_can_begin_comes_back_as_it_was() {
 }
 
 #[test]
-fn an_idle_limit_is_the_guards_only() {
+fn an_idle_limit_applies_only_until_the_guard_is_released() {
     let (mut conn, name) = (connect(), fresh("guard_idle_limit"));
     let timeout = "SELECT @@wait_timeout AS number";
     let before = number(&mut conn, timeout);
@@ -287,20 +287,20 @@ fn a_guards_transaction_is_committed_or_rolled_back() {
 }
 
 /// Panics at every statement.
-struct Panics;
+struct PanicsOnStatement;
 
-impl Instrumentation for Panics {
+impl Instrumentation for PanicsOnStatement {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         assert!(!matches!(event, InstrumentationEvent::StartQuery { .. }), "the hook's own panic");
     }
 }
 
 #[test]
-fn a_hook_that_panics_while_a_panic_drops_the_guard_ends_no_process() {
+fn a_hook_panic_while_unwinding_drops_the_guard_does_not_abort() {
     let name = fresh("guard_hook");
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut guard = lock(&name).acquire(connect()).unwrap();
-        guard.set_instrumentation(Panics);
+        guard.set_instrumentation(PanicsOnStatement);
         panic!("on purpose");
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
@@ -311,14 +311,14 @@ fn a_hook_that_panics_while_a_panic_drops_the_guard_ends_no_process() {
 fn a_hook_that_panics_when_the_guard_is_dropped_leaves_no_lock() {
     let name = fresh("guard_hook_drop");
     let mut guard = lock(&name).acquire(connect()).unwrap();
-    guard.set_instrumentation(Panics);
+    guard.set_instrumentation(PanicsOnStatement);
     let unwound = catch_unwind(AssertUnwindSafe(|| drop(guard)));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"the hook's own panic"));
     assert_free_soon(&name);
 }
 
 #[test]
-fn the_error_with_the_connection_reads_as_the_error_alone_and_turns_into_it() {
+fn guard_error_displays_as_and_converts_into_its_inner_error() {
     fn acquire(name: &str) -> Result<NamedLockGuard<DbConnection>, NamedLockError> {
         Ok(lock(name).no_wait().acquire(connect())?)
     }
@@ -331,11 +331,11 @@ fn the_error_with_the_connection_reads_as_the_error_alone_and_turns_into_it() {
 }
 
 #[test]
-fn a_guard_is_sent_between_threads_and_shows_its_lock() {
-    fn sent(_: &(impl Send + 'static)) {}
+fn a_guard_is_send_and_its_debug_output_shows_the_name_and_connection_id() {
+    fn assert_send(_: &(impl Send + 'static)) {}
     let (pool, name) = (pool_of_one(), fresh("guard_shows"));
     let guard: NamedLockGuard<PooledConnection<Manager>> = lock(&name).acquire(pool.get().unwrap()).unwrap();
-    sent(&guard);
+    assert_send(&guard);
     let shown = format!("{guard:?}");
-    assert!(shown.contains(&name) && shown.contains(&own(&guard).to_string()), "{shown}");
+    assert!(shown.contains(&name) && shown.contains(&own_id(&guard).to_string()), "{shown}");
 }

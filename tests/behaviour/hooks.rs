@@ -17,12 +17,12 @@ use diesel_named_lock::{NamedLockError, NamedLockExt};
 use testkit::{backend::DbConnection, world::*};
 
 /// Panics at the n-th end of a statement, and at every later one if it is persistent.
-struct Bomb {
+struct PanickingHook {
     countdown: Arc<AtomicI32>,
     persistent: bool,
 }
 
-impl Instrumentation for Bomb {
+impl Instrumentation for PanickingHook {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         if let InstrumentationEvent::FinishQuery { .. } = event {
             let left = self.countdown.fetch_sub(1, Ordering::Relaxed) - 1;
@@ -33,9 +33,9 @@ impl Instrumentation for Bomb {
     }
 }
 
-fn section_with_bomb(conn: &mut DbConnection, name: &str, countdown: i32, persistent: bool) -> bool {
+fn section_with_panicking_hook(conn: &mut DbConnection, name: &str, countdown: i32, persistent: bool) -> bool {
     let countdown = Arc::new(AtomicI32::new(countdown));
-    conn.set_instrumentation(Bomb { countdown, persistent });
+    conn.set_instrumentation(PanickingHook { countdown, persistent });
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(name, SOON, |_| Ok(()));
         outcome
@@ -44,11 +44,11 @@ fn section_with_bomb(conn: &mut DbConnection, name: &str, countdown: i32, persis
 }
 
 #[test]
-fn lock_is_free_after_a_hook_panics_at_the_acquire_or_at_the_release() {
+fn the_lock_is_free_after_a_hook_panics_at_the_acquire_or_the_release() {
     for countdown in [1, 2] {
         let (pool, name) = (pool_of_one(), fresh("hook"));
         let mut conn = pool.get().unwrap();
-        assert!(section_with_bomb(&mut conn, &name, countdown, false), "the panic is resumed");
+        assert!(section_with_panicking_hook(&mut conn, &name, countdown, false), "the panic is resumed");
         assert_free_soon(&name);
         drop(conn);
         assert_healthy(&pool, &name);
@@ -58,10 +58,10 @@ fn lock_is_free_after_a_hook_panics_at_the_acquire_or_at_the_release() {
 /// The inner section must not release the outer section's lock. So that the outer one can't continue without it, it
 /// loses its session.
 #[test]
-fn an_outer_section_does_not_continue_without_its_lock_after_a_hook_panics_at_a_refused_re_entry() {
+fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
     let (mut conn, name) = (connect(), fresh("hook_outer"));
     let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
-        assert!(section_with_bomb(conn, &name, 1, false), "the panic is resumed");
+        assert!(section_with_panicking_hook(conn, &name, 1, false), "the panic is resumed");
         assert!(diesel::sql_query("DO 0").execute(conn).is_err(), "the outer section can still write");
         Ok(())
     });
@@ -70,11 +70,11 @@ fn an_outer_section_does_not_continue_without_its_lock_after_a_hook_panics_at_a_
 }
 
 #[test]
-fn lock_is_free_after_a_hook_that_panics_at_every_statement() {
+fn the_lock_is_free_after_a_hook_panics_at_every_statement() {
     for countdown in [1, 2] {
         let (pool, name) = (pool_of_one(), fresh("hooks"));
         let mut conn = pool.get().unwrap();
-        assert!(section_with_bomb(&mut conn, &name, countdown, true), "the panic is resumed");
+        assert!(section_with_panicking_hook(&mut conn, &name, countdown, true), "the panic is resumed");
         assert_free_soon(&name);
         drop(conn);
         assert_healthy(&pool, &name);

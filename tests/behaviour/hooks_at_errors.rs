@@ -38,8 +38,8 @@ fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
                 let _ = sql_query(format!("SELECT GET_LOCK('{name}', 20)")).execute(&mut other.conn);
                 other
             });
-            let own = holder(&second).expect("the other session");
-            wait_until_waiting(own);
+            let other_id = holder(&second).expect("the other session");
+            wait_until_waiting(other_id);
             conn.set_instrumentation(PanicsAtErrors);
             let inner = || conn.with_named_lock(&second, SOON, |_| Ok::<_, NamedLockError>(()));
             assert!(catch_unwind(AssertUnwindSafe(inner)).is_err(), "there was no deadlock");

@@ -35,22 +35,22 @@ use testkit::round_trips::{round_trips_of, statement_counts};
 type Outcome<T> = Result<T, NamedLockError>;
 
 /// A thread of a busy machine may stand still for seconds, which must not end a session before its time.
-const BOUND: Duration = Duration::from_secs(5);
+const IDLE_LIMIT: Duration = Duration::from_secs(5);
 /// The server ends the session after the bound, and takes a moment for it, longer on a busy machine. Its own timeouts
 /// are half a minute or more.
 const MARGIN: Duration = Duration::from_secs(10);
 
-fn limit(bound: Duration) -> IdleLimit {
-    IdleLimit::new(bound).unwrap()
+fn limit(duration: Duration) -> IdleLimit {
+    IdleLimit::new(duration).unwrap()
 }
 
-fn bounded(name: &str) -> NamedLock {
-    bounded_by(BOUND, name)
+fn limited(name: &str) -> NamedLock {
+    limited_to(IDLE_LIMIT, name)
 }
 
 /// By `SOON`, the server does not end the session of a test that is late on a busy machine.
-fn bounded_by(bound: Duration, name: &str) -> NamedLock {
-    NamedLock::new(name).unwrap().timeout(SOON).idle_limit(bound)
+fn limited_to(duration: Duration, name: &str) -> NamedLock {
+    NamedLock::new(name).unwrap().timeout(SOON).idle_limit(duration)
 }
 
 /// `wait_timeout`, `net_read_timeout`, `net_write_timeout`.
@@ -59,98 +59,101 @@ fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
         .map(|name| number(conn, &format!("SELECT CAST(@@{name} AS SIGNED) AS number")).unwrap())
 }
 
-fn bounded_pool(bound: Duration, url: &str) -> Pool<Manager> {
+fn limited_pool(duration: Duration, url: &str) -> Pool<Manager> {
     let builder = Pool::builder().max_size(1).connection_timeout(SOON);
-    builder.connection_customizer(Box::new(limit(bound))).build(ConnectionManager::new(url)).unwrap()
+    builder.connection_customizer(Box::new(limit(duration))).build(ConnectionManager::new(url)).unwrap()
 }
 
 #[test]
-fn a_bound_that_a_server_can_not_keep_is_refused() {
+fn an_idle_limit_must_be_in_range_and_is_rounded_down_to_seconds() {
     let year = Duration::from_secs(365 * 24 * 60 * 60);
     for invalid in [Duration::ZERO, Duration::from_millis(999), year + Duration::from_nanos(1), Duration::MAX] {
         assert!(IdleLimit::new(invalid).is_err(), "{invalid:?}");
     }
     assert_eq!(IdleLimit::new(Duration::from_secs(1)), IdleLimit::new(Duration::from_millis(1999)));
     let lock = NamedLock::new(fresh("bounds")).unwrap();
-    for (bound, seconds) in [(SOON, 20), (SOON + Duration::from_millis(999), 20), (year, 28_800)] {
-        let inside: Outcome<_> = lock.clone().idle_limit(bound).run(&mut connect(), |conn| Ok(timeouts(conn)));
-        assert_eq!(inside.unwrap()[0], seconds, "{bound:?}");
+    for (duration, seconds) in [(SOON, 20), (SOON + Duration::from_millis(999), 20), (year, 28_800)] {
+        let inside: Outcome<_> = lock.clone().idle_limit(duration).run(&mut connect(), |conn| Ok(timeouts(conn)));
+        assert_eq!(inside.unwrap()[0], seconds, "{duration:?}");
     }
 }
 
 #[test]
-fn every_connection_of_a_pool_has_the_bound_if_its_timeouts_are_longer() {
+fn a_pools_idle_limit_shortens_only_the_timeouts_that_are_longer() {
     let default = timeouts(&mut connect());
     assert!(default.iter().all(|&seconds| seconds > 20), "{default:?}");
-    assert_eq!(timeouts(&mut bounded_pool(SOON, server().url()).get().unwrap()), [20; 3]);
-    let pool = Pool::builder().max_size(1).connection_customizer(Box::new(limit(8 * BOUND)));
+    assert_eq!(timeouts(&mut limited_pool(SOON, server().url()).get().unwrap()), [20; 3]);
+    let pool = Pool::builder().max_size(1).connection_customizer(Box::new(limit(8 * IDLE_LIMIT)));
     let pool = pool.build(Manager::new(server().url())).unwrap();
     assert_eq!(timeouts(&mut pool.get().unwrap()), default.map(|seconds| seconds.min(40)));
 }
 
 #[test]
-fn a_new_connection_of_a_bounded_pool_costs_four_round_trips_more() {
+fn a_pools_idle_limit_adds_four_round_trips_to_a_new_connection() {
     let plain = statement_counts(&mut pool_of_one().get().unwrap());
-    let bounded = statement_counts(&mut bounded_pool(SOON, server().url()).get().unwrap());
-    assert_eq!((bounded.0 - plain.0, bounded.1 - plain.1), (2, 2));
+    let limited = statement_counts(&mut limited_pool(SOON, server().url()).get().unwrap());
+    assert_eq!((limited.0 - plain.0, limited.1 - plain.1), (2, 2));
 }
 
 /// A waiter gets the lock soon after the holder's host has vanished. `section` says when it does.
-fn the_next_waiter_gets_it_in_time(name: &str, section: impl FnOnce(&Proxy, &(dyn Fn() + Sync)) -> Outcome<()> + Send) {
+fn assert_waiter_gets_lock_after_partition(
+    name: &str,
+    section: impl FnOnce(&Proxy, &(dyn Fn() + Sync)) -> Outcome<()> + Send,
+) {
     let (network, mut waiter) = (Proxy::to(server()), connect());
-    let (tell, told) = mpsc::channel();
+    let (partition_sender, partition_receiver) = mpsc::channel();
     thread::scope(|scope| {
         let network = &network;
-        let vanish = move || {
+        let cut_off = move || {
             network.partition();
-            tell.send(()).unwrap();
+            partition_sender.send(()).unwrap();
         };
-        let vanished = scope.spawn(move || section(network, &vanish));
+        let partitioned = scope.spawn(move || section(network, &cut_off));
         // Told by the section: a look at the server might come when the lock is free again.
-        told.recv().expect("the section");
+        partition_receiver.recv().expect("the section");
         let start = Instant::now();
         let outcome: Outcome<_> = waiter.with_named_lock(name, SOON, |_| Ok(start.elapsed()));
         // Its host is not really gone: it hears now what has become of it.
         network.close();
-        let outcome = (outcome, vanished.join().unwrap());
+        let outcome = (outcome, partitioned.join().unwrap());
         assert!(
-            matches!(outcome, (Ok(waited), Err(NamedLockError::Lost { .. })) if waited < BOUND + MARGIN),
+            matches!(outcome, (Ok(waited), Err(NamedLockError::Lost { .. })) if waited < IDLE_LIMIT + MARGIN),
             "{outcome:?}"
         );
     });
 }
 
 #[test]
-fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_connection_for_the_bound() {
+fn a_pools_idle_limit_frees_the_lock_of_a_partitioned_holder() {
     let name = fresh("vanishes_pool");
-    the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded_pool(BOUND, network.url()).get().unwrap().with_named_lock(&name, SOON, |_| {
-            vanish();
+    assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
+        limited_pool(IDLE_LIMIT, network.url()).get().unwrap().with_named_lock(&name, SOON, |_| {
+            cut_off();
             Ok(())
         })
     });
 }
 
 #[test]
-fn a_host_that_vanishes_keeps_the_lock_of_a_bounded_section_for_the_bound() {
+fn a_sections_idle_limit_frees_the_lock_of_a_partitioned_holder() {
     let name = fresh("vanishes");
-    the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |_| {
-            vanish();
+    assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
+        limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |_| {
+            cut_off();
             Ok(())
         })
     });
 }
 
 #[test]
-fn a_host_that_vanishes_between_two_pings_keeps_the_lock_for_the_bound() {
+fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_between_two_pings() {
     let name = fresh("vanishes_pings");
-    the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
-            conn.keep_alive_while(BOUND / 25, |watch| {
-                thread::sleep(BOUND / 10);
-                vanish();
-                wait_until("the bound to pass", || watch.silent_for() > BOUND);
+    assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
+        limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
+            conn.keep_alive_while(IDLE_LIMIT / 25, |watch| {
+                thread::sleep(IDLE_LIMIT / 10);
+                cut_off();
+                wait_until("the bound to pass", || watch.silent_for() > IDLE_LIMIT);
             });
             Ok(())
         })
@@ -159,16 +162,16 @@ fn a_host_that_vanishes_between_two_pings_keeps_the_lock_for_the_bound() {
 
 /// The server is about to write more than the network's buffers hold.
 #[test]
-fn a_host_that_vanishes_in_the_middle_of_a_response_keeps_the_lock_for_the_bound() {
+fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
     let (name, pause) = (fresh("vanishes_response"), fresh("vanishes_pause"));
     let mut elsewhere = hold_elsewhere(&pause);
-    the_next_waiter_gets_it_in_time(&name, |network, vanish| {
-        bounded(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
-            let own = id(conn);
+    assert_waiter_gets_lock_after_partition(&name, |network, cut_off| {
+        limited(&name).run(&mut DbConnection::establish(network.url()).unwrap(), |conn| {
+            let own_id = id(conn);
             thread::scope(|scope| {
                 scope.spawn(|| {
-                    wait_until_waiting(own);
-                    vanish();
+                    wait_until_waiting(own_id);
+                    cut_off();
                     release_lock(&mut elsewhere.conn, &pause);
                 });
                 // Three rows of 15 MB, which wait until the host has vanished.
@@ -184,15 +187,15 @@ fn a_host_that_vanishes_in_the_middle_of_a_response_keeps_the_lock_for_the_bound
 }
 
 #[test]
-fn a_host_that_vanishes_while_it_waits_is_granted_the_lock_and_keeps_it_for_the_bound() {
+fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() {
     let name = fresh("vanishes_waiting");
     let mut elsewhere = hold_elsewhere(&name);
     let (network, mut next) = (Proxy::to(server()), connect());
     let mut conn = DbConnection::establish(network.url()).unwrap();
-    let (own, id_of_next) = (id(&mut conn), id(&mut next));
+    let (own_id, id_of_next) = (id(&mut conn), id(&mut next));
     thread::scope(|scope| {
-        let vanished = scope.spawn(|| bounded(&name).run(&mut conn, |_| Outcome::Ok(())));
-        wait_until_waiting(own);
+        let partitioned = scope.spawn(|| limited(&name).run(&mut conn, |_| Outcome::Ok(())));
+        wait_until_waiting(own_id);
         network.partition();
         // Behind it in the server's queue.
         let next = scope.spawn(|| next.with_named_lock(&name, SOON, |_| Outcome::Ok(Instant::now())));
@@ -203,15 +206,15 @@ fn a_host_that_vanishes_while_it_waits_is_granted_the_lock_and_keeps_it_for_the_
         // A failure before this would leave the scope waiting for the section in the partition.
         network.close();
         let kept = granted.unwrap().unwrap() - start;
-        assert!(vanished.join().unwrap().is_err());
-        assert!(BOUND <= kept && kept < BOUND + MARGIN, "{kept:?}");
+        assert!(partitioned.join().unwrap().is_err());
+        assert!(IDLE_LIMIT <= kept && kept < IDLE_LIMIT + MARGIN, "{kept:?}");
     });
 }
 
 #[test]
-fn work_that_is_idle_for_longer_than_the_bound_loses_its_lock() {
+fn a_section_that_is_idle_beyond_the_limit_loses_its_lock() {
     let (mut conn, name) = (connect(), fresh("bound_idle"));
-    let outcome = bounded(&name).run(&mut conn, |_| {
+    let outcome = limited(&name).run(&mut conn, |_| {
         wait_until("the server to end the idle session", || holder(&name).is_none());
         Outcome::Ok(())
     });
@@ -219,26 +222,26 @@ fn work_that_is_idle_for_longer_than_the_bound_loses_its_lock() {
 }
 
 #[test]
-fn work_that_is_kept_alive_does_not() {
+fn a_section_that_is_kept_alive_holds_its_lock_beyond_the_limit() {
     let (mut conn, name) = (connect(), fresh("bound_kept_alive"));
-    let outcome = bounded(&name).run(&mut conn, |conn| {
-        conn.keep_alive_while(BOUND / 25, |_| thread::sleep(BOUND + BOUND / 5));
+    let outcome = limited(&name).run(&mut conn, |conn| {
+        conn.keep_alive_while(IDLE_LIMIT / 25, |_| thread::sleep(IDLE_LIMIT + IDLE_LIMIT / 5));
         Outcome::Ok(())
     });
     outcome.unwrap();
 }
 
 #[test]
-fn the_timeouts_are_restored_on_every_way_out() {
+fn the_timeouts_are_restored_however_the_section_ends() {
     let (pool, name) = (pool_of_one(), fresh("restored"));
     let mut conn = pool.get().unwrap();
     sql_query("SET SESSION wait_timeout = 4321, net_read_timeout = 43, net_write_timeout = 1")
         .execute(&mut conn)
         .unwrap();
-    let (own, before) = (id(&mut conn), [4321, 43, 1]);
-    let lock = bounded_by(SOON, &name);
+    let (own_id, before) = (id(&mut conn), [4321, 43, 1]);
+    let lock = limited_to(SOON, &name);
     let check = |conn: &mut _, what: &str| {
-        assert_eq!((id(conn), timeouts(conn)), (own, before), "{what}");
+        assert_eq!((id(conn), timeouts(conn)), (own_id, before), "{what}");
         assert_free(&name);
     };
 
@@ -258,11 +261,11 @@ fn the_timeouts_are_restored_on_every_way_out() {
 }
 
 #[test]
-fn an_inner_section_restores_the_bound_of_the_outer_one() {
+fn an_inner_section_restores_the_idle_limit_of_the_outer_one() {
     let (mut conn, name) = (connect(), fresh("bound_nested"));
     let default = timeouts(&mut conn);
-    let outer = NamedLock::new(&*name).unwrap().idle_limit(SOON + BOUND);
-    let inner = bounded_by(SOON, &name).reentrant();
+    let outer = NamedLock::new(&*name).unwrap().idle_limit(SOON + IDLE_LIMIT);
+    let inner = limited_to(SOON, &name).reentrant();
     let seen = outer.run(&mut conn, |conn| {
         let inside = inner.run(conn, |conn| Outcome::Ok(timeouts(conn)))?;
         Outcome::Ok([inside, timeouts(conn)])
@@ -276,7 +279,7 @@ fn the_timeouts_of_a_connection_that_was_swapped_in_are_left_alone() {
     let (mut conn, mut other, name) = (connect(), connect(), fresh("bound_swapped"));
     sql_query("SET SESSION wait_timeout = 1234").execute(&mut other).unwrap();
     let before = timeouts(&mut other);
-    let outcome = bounded_by(SOON, &name).run(&mut conn, |conn| {
+    let outcome = limited_to(SOON, &name).run(&mut conn, |conn| {
         mem::swap(conn, &mut other);
         Outcome::Ok(())
     });
@@ -297,54 +300,54 @@ impl Instrumentation for PanicsOnSet {
 }
 
 /// The server does not end the session while a test waits for it.
-fn loosely_bounded(name: &str) -> NamedLock {
-    bounded_by(NEVER, name)
+fn limited_to_an_hour(name: &str) -> NamedLock {
+    limited_to(NEVER, name)
 }
 
 #[test]
-fn a_session_whose_timeouts_can_not_be_restored_is_killed() {
+fn a_session_whose_timeouts_cannot_be_restored_is_killed() {
     let (pool, name) = (pool_of_one(), fresh("not_restored"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
-    let outcome = loosely_bounded(&name).run(&mut conn, |conn| {
+    let own_id = id(&mut conn);
+    let outcome = limited_to_an_hour(&name).run(&mut conn, |conn| {
         conn.set_instrumentation(PanicsOnSet);
         Outcome::Ok("precious")
     });
     assert_eq!(outcome.unwrap(), "precious", "it was alone to the end");
-    wait_until("the session to be ended", || !is_alive(own));
+    wait_until("the session to be ended", || !is_alive(own_id));
     drop(conn);
     assert_healthy(&pool, &name);
 }
 
 #[test]
-fn a_session_whose_timeouts_were_shortened_in_vain_is_killed() {
+fn a_session_is_killed_if_a_hook_panics_after_its_timeouts_were_shortened() {
     let (pool, name) = (pool_of_one(), fresh("shortened"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     conn.set_instrumentation(PanicsOnSet);
     let section =
-        || loosely_bounded(&name).run(&mut conn, |_| -> Outcome<()> { unreachable!("the hook panics before") });
+        || limited_to_an_hour(&name).run(&mut conn, |_| -> Outcome<()> { unreachable!("the hook panics before") });
     let unwound = catch_unwind(AssertUnwindSafe(section));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
-    wait_until("the session to be ended", || !is_alive(own));
+    wait_until("the session to be ended", || !is_alive(own_id));
     drop(conn);
     assert_healthy(&pool, &name);
 }
 
 #[test]
-fn it_costs_three_round_trips_more() {
+fn an_idle_limit_adds_three_round_trips_to_a_section() {
     let (mut conn, name) = (connect(), fresh("bound_cost"));
-    let section = |conn: &mut DbConnection| bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
+    let section = |conn: &mut DbConnection| limited_to(SOON, &name).run(conn, |_| Outcome::Ok(())).unwrap();
     section(&mut conn);
     assert_eq!(round_trips_of(&mut conn, section), (5, 0));
 }
 
 #[test]
-fn a_connection_that_a_section_can_not_use_is_refused_without_a_query() {
+fn a_section_with_an_idle_limit_is_refused_in_a_transaction_without_a_query() {
     let (mut conn, name) = (connect(), fresh("bound_refused"));
     conn.transaction(|conn| {
         let refused = |conn: &mut DbConnection| {
-            let outcome = bounded_by(SOON, &name).run(conn, |_| Outcome::Ok(()));
+            let outcome = limited_to(SOON, &name).run(conn, |_| Outcome::Ok(()));
             assert!(matches!(outcome, Err(NamedLockError::OpenTransaction { .. })), "{outcome:?}");
         };
         assert_eq!(round_trips_of(conn, refused), (0, 0));
@@ -354,14 +357,14 @@ fn a_connection_that_a_section_can_not_use_is_refused_without_a_query() {
 }
 
 #[test]
-fn a_pool_of_locks_replaces_a_dead_connection_also_under_a_bound() {
+fn a_lock_pool_replaces_a_dead_connection_for_a_section_with_an_idle_limit() {
     let pool = Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON);
     let locks = NamedLockPool::new(pool.build(Manager::new(server().url())).unwrap());
-    let own = id(&mut locks.pool().get().unwrap());
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
-    let session = locks.run(&bounded_by(SOON, &fresh("bound_dead")), |conn| Outcome::Ok(id(conn))).unwrap();
-    assert_ne!(session, own);
+    let own_id = id(&mut locks.pool().get().unwrap());
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
+    let session = locks.run(&limited_to(SOON, &fresh("bound_dead")), |conn| Outcome::Ok(id(conn))).unwrap();
+    assert_ne!(session, own_id);
 }
 
 #[derive(Debug, Default, Clone)]
@@ -375,21 +378,21 @@ impl HandleLockEvent for HandOffs {
 
 /// Between two sections of a hand-off, the session would not be bounded.
 #[test]
-fn a_bounded_section_is_not_handed_a_lock_and_hands_none_on() {
+fn a_section_with_an_idle_limit_takes_no_part_in_hand_offs() {
     let (pool, name, hand_offs) = (pool_of_one(), LockName::new(fresh("bound_pool")).unwrap(), HandOffs::default());
     let default = timeouts(&mut pool.get().unwrap());
     let locks = NamedLockPool::builder(pool).max_hand_off_time(SOON).event_handler(Box::new(hand_offs.clone())).build();
     let plain = NamedLock::new(&name).unwrap().timeout(SOON);
-    let (locks, bounded) = (&locks, bounded_by(SOON, name.as_str()));
+    let (locks, limited) = (&locks, limited_to(SOON, name.as_str()));
     thread::scope(|scope| {
-        let line = [(&plain, default), (&bounded, [20; 3]), (&plain, default)];
-        let wait_in_line = |number: usize, (lock, expected): (&'_ NamedLock, [i64; 3])| {
+        let queue = [(&plain, default), (&limited, [20; 3]), (&plain, default)];
+        let enqueue = |number: usize, (lock, expected): (&'_ NamedLock, [i64; 3])| {
             let lock = lock.clone();
             scope.spawn(move || assert_eq!(locks.run(&lock, |conn| Outcome::Ok(timeouts(conn))).unwrap(), expected));
             wait_until("the next one in line", || locks.waiting(&name) == number + 1);
         };
         let first = locks.run(&plain, |_| {
-            line.into_iter().enumerate().for_each(|(number, next)| wait_in_line(number, next));
+            queue.into_iter().enumerate().for_each(|(number, next)| enqueue(number, next));
             Outcome::Ok(())
         });
         first.unwrap();

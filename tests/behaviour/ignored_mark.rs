@@ -14,7 +14,7 @@ use testkit::{
 };
 
 #[test]
-fn after_an_idle_limit_that_could_not_be_set() {
+fn the_pool_stays_usable_after_an_idle_limit_could_not_be_set() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let pool = ignoring_pool(proxy.url());
     proxy.interrupt(ATTEMPTS, "SET SESSION wait_timeout");
@@ -28,7 +28,7 @@ fn after_an_idle_limit_that_could_not_be_set() {
 }
 
 #[test]
-fn after_a_swap_whose_holder_could_not_be_killed() {
+fn the_pool_stays_usable_after_a_swapped_out_holder_could_not_be_killed() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let pool = ignoring_pool(proxy.url());
     let (mut conn, mut other) = (ignoring_pool(server().url()).get().unwrap(), pool.get().unwrap());
@@ -43,7 +43,7 @@ fn after_a_swap_whose_holder_could_not_be_killed() {
 }
 
 #[test]
-fn after_a_panic_in_a_section_of_a_lock_pool() {
+fn the_pool_stays_usable_after_a_panic_in_a_lock_pools_section() {
     let locks = NamedLockPool::new(ignoring_pool(server().url()));
     let section = || locks.with_named_lock(fresh("panic"), SOON, |_| -> QueryResult<()> { panic_on_purpose() });
     catch_unwind(AssertUnwindSafe(section)).unwrap_err();

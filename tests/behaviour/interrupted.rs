@@ -18,8 +18,8 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// Runs a waiting section, lets `end_it` do something to its session, and returns the outcome and the connection.
-fn interrupt(name: &str, timeout: Duration, end_it: impl FnOnce(u64)) -> (Outcome<()>, DbConnection) {
+/// Runs a waiting section, lets `disturb` do something to its session, and returns the outcome and the connection.
+fn interrupt_waiter(name: &str, timeout: Duration, disturb: impl FnOnce(u64)) -> (Outcome<()>, DbConnection) {
     let mut conn = connect();
     let id = id(&mut conn);
     thread::scope(|scope| {
@@ -28,17 +28,17 @@ fn interrupt(name: &str, timeout: Duration, end_it: impl FnOnce(u64)) -> (Outcom
             (outcome, conn)
         });
         wait_until_waiting(id);
-        end_it(id);
+        disturb(id);
         section.join().unwrap()
     })
 }
 
 #[test]
-fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {
+fn kill_query_during_the_wait_returns_interrupted_and_the_connection_stays_usable() {
     for timeout in [Duration::from_secs(30), Duration::from_millis(30_500)] {
         let name = fresh("kill_query");
         let elsewhere = hold_elsewhere(&name);
-        let (outcome, mut conn) = interrupt(&name, timeout, kill_query);
+        let (outcome, mut conn) = interrupt_waiter(&name, timeout, kill_query);
         match &outcome {
             Err(error @ NamedLockError::Interrupted { .. }) => assert!(error.is_transient()),
             other => panic!("{other:?}"),
@@ -57,11 +57,11 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
     let (pool, name) = (pool_of_one(), fresh("kill_waiting"));
     let elsewhere = hold_elsewhere(&name);
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<()> = thread::scope(|scope| {
         scope.spawn(|| {
-            wait_until_waiting(own);
-            kill(own);
+            wait_until_waiting(own_id);
+            kill(own_id);
         });
         conn.with_named_lock(&name, SOON, |_| unreachable!("it is held elsewhere"))
     });
@@ -76,7 +76,7 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
 
 /// MySQL's `max_execution_time` does not: see `session_settings`.
 #[test]
-fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_called_busy() {
+fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
     if is_mysql() {
         return skip("MariaDB");
     }
@@ -99,20 +99,20 @@ fn a_statement_time_limit_of_the_application_interrupts_the_wait_and_is_not_call
 
 /// MySQL waits for a part of a second by a time limit, whose error looks the same in such a session.
 #[test]
-fn an_interrupted_wait_is_not_called_a_timeout_in_a_session_that_keeps_no_errors() {
+fn an_interrupted_wait_is_not_reported_as_a_timeout_with_max_error_count_zero() {
     let (mut conn, name) = (connect(), fresh("unrecorded"));
-    let (_elsewhere, own) = (hold_elsewhere(&name), id(&mut conn));
+    let (_elsewhere, own_id) = (hold_elsewhere(&name), id(&mut conn));
     conn.batch_execute("SET max_error_count = 0").unwrap();
     let timeout = PATIENCE + Duration::from_millis(500);
     let waiter = thread::spawn(move || conn.with_named_lock(&name, timeout, |_| Outcome::Ok(())));
-    wait_until_waiting(own);
-    kill_query(own);
+    wait_until_waiting(own_id);
+    kill_query(own_id);
     let outcome = waiter.join().unwrap();
     assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
 }
 
 /// Two sessions take two locks in opposite orders, until each has had its turn at both.
-fn cross(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) {
+fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) {
     let mut conn = connect();
     let mut deadlocks = 0;
     loop {
@@ -136,13 +136,13 @@ fn cross(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) 
 /// If a failed statement stays in the cache, libmariadb waits for ever for the response to the retry.
 #[test]
 fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() {
-    bounded("two sessions to get out of a deadlock", || {
+    with_time_limit("two sessions to get out of a deadlock", || {
         for _ in 0..5 {
             let (a, b) = (fresh("cross_a"), fresh("cross_b"));
             let both_hold = Barrier::new(2);
             let ((mut one, deadlocks_of_one), (mut two, deadlocks_of_two)) = thread::scope(|scope| {
-                let one = scope.spawn(|| cross(&a, &b, &both_hold));
-                let two = scope.spawn(|| cross(&b, &a, &both_hold));
+                let one = scope.spawn(|| lock_both_with_retries(&a, &b, &both_hold));
+                let two = scope.spawn(|| lock_both_with_retries(&b, &a, &both_hold));
                 (one.join().unwrap(), two.join().unwrap())
             });
             assert!(deadlocks_of_one + deadlocks_of_two >= 1, "there was no deadlock");
@@ -158,7 +158,7 @@ fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() 
 
 /// Runs `test` on a thread of its own, so that a hang fails with a message.
 #[track_caller]
-fn bounded(what: &str, test: impl FnOnce() + Send + 'static) {
+fn with_time_limit(what: &str, test: impl FnOnce() + Send + 'static) {
     // The start of the server must not count, and a wait inside `test` must fail first, with its own message.
     server();
     let limit = PATIENCE + SOON;
@@ -173,18 +173,18 @@ fn bounded(what: &str, test: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn kill_queries_until(dry: &AtomicBool, id: u64) {
+fn kill_queries_until(stop: &AtomicBool, id: u64) {
     let mut killer = connect();
-    while !dry.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         // The session may be gone.
         let _ = killer.batch_execute(&format!("KILL QUERY {id}"));
     }
 }
 
 /// As many in a row as a query survives for certain: it is asked twenty times, and one of those falls into the pause.
-fn kill_queries_in_bursts_until(dry: &AtomicBool, id: u64) {
+fn kill_queries_in_bursts_until(stop: &AtomicBool, id: u64) {
     let mut killer = connect();
-    while !dry.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         for _ in 0..15 {
             killer.batch_execute(&format!("KILL QUERY {id}")).expect("a session that lives");
         }
@@ -194,7 +194,7 @@ fn kill_queries_in_bursts_until(dry: &AtomicBool, id: u64) {
 
 /// What became of the sections under a rain of `KILL QUERY`.
 #[derive(Debug, Default)]
-struct Tally {
+struct OutcomeCounts {
     ok: u32,
     interrupted: u32,
     lost: u32,
@@ -202,9 +202,9 @@ struct Tally {
     broken: u32,
 }
 
-impl Tally {
+impl OutcomeCounts {
     /// Sections that came through, and statements that were killed.
-    fn has_both(&self) -> bool {
+    fn has_success_and_failure(&self) -> bool {
         self.ok > 0 && self.interrupted + self.lost + self.work_failed > 0
     }
 
@@ -222,29 +222,30 @@ impl Tally {
 
 /// Sections on one connection, one after the other, while one session kills their statements and another one takes
 /// the lock now and then, so that there is waiting and a moment of the grant.
-fn rain(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
+fn run_under_kill_query(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
     // On a busy machine, the rival may stall while it holds the lock.
     let lock = lock.clone().timeout(PATIENCE);
     let name = lock.names()[0].as_str();
-    let mut tally = Tally::default();
+    let mut counts = OutcomeCounts::default();
     let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(2) || (!tally.has_both() && start.elapsed() < PATIENCE) {
+    while start.elapsed() < Duration::from_secs(2) || (!counts.has_success_and_failure() && start.elapsed() < PATIENCE)
+    {
         let mut conn = connect();
-        let own = id(&mut conn);
-        let dry = AtomicBool::new(false);
+        let own_id = id(&mut conn);
+        let stop = AtomicBool::new(false);
         thread::scope(|scope| {
-            scope.spawn(|| kill_queries_until(&dry, own));
+            scope.spawn(|| kill_queries_until(&stop, own_id));
             scope.spawn(|| {
                 let mut rival = connect();
-                while !dry.load(Ordering::Relaxed) {
+                while !stop.load(Ordering::Relaxed) {
                     if get_lock(&mut rival, name, 1) == Some(1) {
                         release_lock(&mut rival, name);
                     }
                 }
             });
             // The other threads must also end if an assertion fails.
-            let _dry = guard((), |()| dry.store(true, Ordering::Relaxed));
-            (0..100).for_each(|_| tally.add(lock.run(&mut conn, |conn| Ok(work(conn)?))));
+            let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
+            (0..100).for_each(|_| counts.add(lock.run(&mut conn, |conn| Ok(work(conn)?))));
         });
         assert_free_soon(name);
         // Once it is dry, the connection either works or says that it does not.
@@ -252,30 +253,30 @@ fn rain(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
         assert!(matches!(after, Ok(()) | Err(NamedLockError::Broken { .. })), "{after:?}");
         assert_free_soon(name);
     }
-    println!("{tally:?}");
-    assert!(tally.has_both(), "no section came through, or no statement was killed: {tally:?}");
+    println!("{counts:?}");
+    assert!(counts.has_success_and_failure(), "no section came through, or no statement was killed: {counts:?}");
 }
 
 #[test]
 fn queries_killed_at_any_moment_of_acquire_and_release_neither_hang_nor_leak() {
-    bounded("sections under KILL QUERY", || {
-        rain(&NamedLock::new(fresh("rain")).unwrap(), |_| Ok(()));
+    with_time_limit("sections under KILL QUERY", || {
+        run_under_kill_query(&NamedLock::new(fresh("rain")).unwrap(), |_| Ok(()));
     });
 }
 
 #[test]
 fn queries_killed_at_any_moment_of_a_re_entrant_section_neither_hang_nor_leak() {
-    bounded("re-entrant sections under KILL QUERY", || {
+    with_time_limit("re-entrant sections under KILL QUERY", || {
         let lock = NamedLock::new(fresh("rain_reentrant")).unwrap().reentrant();
         let inner = lock.clone();
-        rain(&lock, move |conn| inner.run(conn, |_| Ok(())));
+        run_under_kill_query(&lock, move |conn| inner.run(conn, |_| Ok(())));
     });
 }
 
 #[test]
 fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
-    bounded("sections with a transaction under KILL QUERY", || {
-        rain(&NamedLock::new(fresh("rain_tx")).unwrap(), |conn| {
+    with_time_limit("sections with a transaction under KILL QUERY", || {
+        run_under_kill_query(&NamedLock::new(fresh("rain_tx")).unwrap(), |conn| {
             conn.transaction(|conn| conn.batch_execute("SELECT 1"))
         });
     });
@@ -283,29 +284,34 @@ fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
 
 /// Whose lock it is, is never in doubt: the outer section's.
 #[test]
-fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
-    bounded("inner sections under KILL QUERY", || {
+fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
+    with_time_limit("inner sections under KILL QUERY", || {
         let lock = NamedLock::new(fresh("rain_inner")).unwrap().reentrant();
         let mut conn = connect();
-        let (own, dry) = (id(&mut conn), AtomicBool::new(false));
+        let (own_id, stop) = (id(&mut conn), AtomicBool::new(false));
         let outcome: Outcome<()> = lock.run(&mut conn, |conn| {
             thread::scope(|scope| {
-                scope.spawn(|| kill_queries_in_bursts_until(&dry, own));
+                scope.spawn(|| kill_queries_in_bursts_until(&stop, own_id));
                 // The other thread must also end if an assertion fails.
-                let _dry = guard((), |()| dry.store(true, Ordering::Relaxed));
+                let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
                 let start = Instant::now();
-                let mut tally = Tally::default();
-                while start.elapsed() < Duration::from_secs(1) || (!tally.has_both() && start.elapsed() < PATIENCE) {
+                let mut counts = OutcomeCounts::default();
+                while start.elapsed() < Duration::from_secs(1)
+                    || (!counts.has_success_and_failure() && start.elapsed() < PATIENCE)
+                {
                     // On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait.
                     // On MySQL 5.7, an interrupted `SLEEP` only returns 1.
                     let sleep =
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
-                    tally.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));
+                    counts.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));
                 }
-                assert_eq!(tally.broken, 0, "{tally:?}");
-                assert!(tally.has_both(), "no section came through, or no statement was killed: {tally:?}");
+                assert_eq!(counts.broken, 0, "{counts:?}");
+                assert!(
+                    counts.has_success_and_failure(),
+                    "no section came through, or no statement was killed: {counts:?}"
+                );
             });
-            assert_eq!(holder(lock.names()[0].as_str()), Some(own));
+            assert_eq!(holder(lock.names()[0].as_str()), Some(own_id));
             Ok(())
         });
         // The last `KILL QUERY` may have interrupted the release.
@@ -316,27 +322,27 @@ fn a_re_entrant_section_under_kill_query_never_costs_the_outer_one_its_lock() {
 
 /// A release that is interrupted for ever gives no way out but to end the session.
 #[test]
-fn a_session_that_has_to_be_killed_is_killed_even_under_a_rain_of_kill_query() {
+fn a_lock_that_cannot_be_released_is_freed_despite_repeated_kill_query() {
     for _ in 0..50 {
-        bounded("a session to be ended under KILL QUERY", || {
+        with_time_limit("a session to be ended under KILL QUERY", || {
             let proxy = InterruptingProxy::to(server().tcp_url());
             let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
             let name = fresh("end");
-            let (own, dry, clouds) = (id(&mut conn), AtomicBool::new(false), Barrier::new(4));
+            let (own_id, stop, all_started) = (id(&mut conn), AtomicBool::new(false), Barrier::new(4));
             thread::scope(|scope| {
                 for _ in 0..3 {
                     scope.spawn(|| {
-                        clouds.wait();
-                        kill_queries_until(&dry, own);
+                        all_started.wait();
+                        kill_queries_until(&stop, own_id);
                     });
                 }
                 let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| {
                     proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
-                    clouds.wait();
+                    all_started.wait();
                     thread::sleep(Duration::from_millis(2));
                     Ok(())
                 });
-                dry.store(true, Ordering::Relaxed);
+                stop.store(true, Ordering::Relaxed);
                 assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
                 assert!(proxy.interrupted() > 0, "the release was not refused");
             });

@@ -14,7 +14,7 @@ use testkit::{
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
+const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
 /// One section whose statements are interrupted so many times in a row.
 struct Interrupted {
@@ -59,8 +59,8 @@ impl Interrupted {
 
 /// Runs `section` on a connection of its own, for each number of interruptions. What is held afterwards is checked
 /// here.
-fn for_all_times(place: &str, section: impl Fn(&Interrupted, &mut DbConnection)) {
-    for times in TIMES {
+fn for_each_interruption_count(place: &str, section: impl Fn(&Interrupted, &mut DbConnection)) {
+    for times in INTERRUPTION_COUNTS {
         let interrupted = Interrupted::new(times);
         let mut conn = interrupted.connect();
         section(&interrupted, &mut conn);
@@ -140,9 +140,9 @@ const SECTIONS: [(&str, Section); 13] = [
 ];
 
 #[test]
-fn a_section_is_ok_and_its_session_lives_however_often_it_is_interrupted() {
+fn a_section_succeeds_and_keeps_its_session_despite_repeated_interruptions() {
     for (place, section) in SECTIONS {
-        for_all_times(place, |interrupted, conn| {
+        for_each_interruption_count(place, |interrupted, conn| {
             let before = (id(conn), wait_timeout(conn));
             let outcome = section(interrupted, conn);
             assert!(outcome.is_ok(), "{place}, interrupted {} times: {outcome:?}", interrupted.times);
@@ -152,17 +152,17 @@ fn a_section_is_ok_and_its_session_lives_however_often_it_is_interrupted() {
 }
 
 #[test]
-fn a_guard_that_is_watched_is_not_lost_however_often_its_pings_are_interrupted() {
-    for_all_times("a ping of a guard", |interrupted, _| {
+fn a_watched_guard_keeps_its_lock_despite_repeatedly_interrupted_pings() {
+    for_each_interruption_count("a ping of a guard", |interrupted, _| {
         for lock in [interrupted.lock(), interrupted.both()] {
             let guard = lock.acquire(interrupted.connect()).unwrap();
-            let own = guard.connection_id();
+            let own_id = guard.connection_id();
             interrupted.interrupt().unwrap();
             let watched = guard.keep_alive(Duration::from_millis(1)).unwrap();
             wait_until("the interrupts", || interrupted.proxy.interrupted() == interrupted.times);
             assert!(!watched.is_lost(), "{lock:?}, interrupted {} times", interrupted.times);
             let mut conn = watched.into_guard().release().unwrap();
-            assert_eq!(id(&mut conn), own.get());
+            assert_eq!(id(&mut conn), own_id.get());
         }
     });
 }
@@ -173,29 +173,29 @@ fn wait_timeout(conn: &mut DbConnection) -> Option<i64> {
 
 /// The lock is in doubt then, but the session also holds that of the outer section.
 #[test]
-fn an_inner_acquire_that_is_interrupted_costs_the_outer_section_nothing() {
-    for_all_times("the acquire, and what settles it", |interrupted, conn| {
-        let own = id(conn);
+fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
+    for_each_interruption_count("the acquire, and what settles it", |interrupted, conn| {
+        let own_id = id(conn);
         let outer: Outcome<_> = interrupted.lock().run(conn, |conn| {
             interrupted.interrupt()?;
             let inner: Outcome<()> =
                 conn.with_named_lock(&*interrupted.other_name, SOON, |_| unreachable!("interrupted"));
             assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{} times: {inner:?}", interrupted.times);
-            assert_eq!(holder(&interrupted.name), Some(own));
+            assert_eq!(holder(&interrupted.name), Some(own_id));
             Ok(())
         });
         assert!(outer.is_ok(), "interrupted {} times: {outer:?}", interrupted.times);
-        assert_eq!(id(conn), own);
+        assert_eq!(id(conn), own_id);
     });
 }
 
 /// Documented in the guide on guarantees. The session may hold the lock for an outer section, so it can't be released.
 #[test]
-fn an_acquire_that_is_interrupted_at_the_moment_of_its_grant_costs_the_session_and_the_outer_section_its_lock() {
+fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_lock() {
     let interrupted = Interrupted::new(1);
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
         proxy.interrupt_after("GET_LOCK");
         let inner: Outcome<()> = conn.with_named_lock(name, SOON, |_| unreachable!("interrupted"));
@@ -204,18 +204,18 @@ fn an_acquire_that_is_interrupted_at_the_moment_of_its_grant_costs_the_session_a
     });
     assert!(matches!(outer, Err(NamedLockError::Lost { .. })), "{outer:?}");
     assert_eq!(proxy.interrupted(), 1);
-    wait_until("the session to be gone", || !is_alive(own));
+    wait_until("the session to be gone", || !is_alive(own_id));
     assert_free_soon(name);
     assert_free_soon(outer_name);
 }
 
 /// It has asked before whether the session holds the lock.
 #[test]
-fn a_re_entrant_acquire_that_is_interrupted_at_the_moment_of_its_grant_is_released() {
+fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_the_session() {
     let interrupted = Interrupted::new(1);
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name: outer_name, other_name: name, .. } = &interrupted;
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outer: Outcome<()> = conn.with_named_lock(outer_name, SOON, |conn| {
         let lock = NamedLock::new(name)?.reentrant().timeout(SOON);
         for is_held_elsewhere in [false, true] {
@@ -223,38 +223,38 @@ fn a_re_entrant_acquire_that_is_interrupted_at_the_moment_of_its_grant_is_releas
             proxy.interrupt_after("GET_LOCK");
             let inner: Outcome<()> = thread::scope(|scope| {
                 scope.spawn(|| {
-                    elsewhere.iter().for_each(|_| wait_until_waiting(own));
+                    elsewhere.iter().for_each(|_| wait_until_waiting(own_id));
                     drop(elsewhere);
                 });
                 lock.run(conn, |_| unreachable!("interrupted"))
             });
             assert!(matches!(inner, Err(NamedLockError::Interrupted { .. })), "{inner:?}");
-            assert_eq!((proxy.interrupted(), holder(name), holder(outer_name)), (1, None, Some(own)));
+            assert_eq!((proxy.interrupted(), holder(name), holder(outer_name)), (1, None, Some(own_id)));
         }
         lock.run(conn, |_| Ok(()))
     });
     assert!(outer.is_ok(), "{outer:?}");
-    assert_eq!(id(&mut conn), own);
+    assert_eq!(id(&mut conn), own_id);
 }
 
 /// Nothing tells it from a lock that was lost.
 #[test]
-fn a_release_that_is_interrupted_after_it_took_effect_is_lost_and_its_session_lives() {
+fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session() {
     let interrupted = Interrupted::new(1);
     let mut conn = interrupted.connect();
     let Interrupted { proxy, name, .. } = &interrupted;
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<()> = conn.with_named_lock(name, SOON, |_| {
         proxy.interrupt_after("RELEASE_LOCK");
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
-    assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own));
+    assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own_id));
 }
 
 /// More interruptions in a row than there are attempts. Documented in the guides on guarantees and on errors.
 #[test]
-fn an_inner_section_whose_query_never_succeeds_costs_the_connection_and_the_outer_lock() {
+fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_the_outer_lock() {
     const INTERRUPTS: u32 = 30;
 
     let lock = NamedLock::new(fresh("unanswered")).unwrap().reentrant();
@@ -276,13 +276,13 @@ fn an_inner_section_whose_query_never_succeeds_costs_the_connection_and_the_oute
 
 /// After every attempt at a release.
 #[test]
-fn a_session_that_has_to_be_killed_is_killed_however_often_that_is_interrupted() {
+fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
     const RELEASES: u32 = 1 + ATTEMPTS;
 
-    for times in TIMES {
+    for times in INTERRUPTION_COUNTS {
         let interrupted = Interrupted::new(times);
         let mut conn = interrupted.connect();
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outcome: Outcome<_> = interrupted.lock().run(&mut conn, |_| {
             // The `KILL` calls a lock function, too.
             interrupted.proxy.interrupt(RELEASES + times, "_LOCK(");
@@ -293,17 +293,17 @@ fn a_session_that_has_to_be_killed_is_killed_however_often_that_is_interrupted()
             "interrupted {times} times: {outcome:?}"
         );
         assert_eq!(interrupted.proxy.interrupted(), RELEASES + times);
-        wait_until("the session to be gone", || !is_alive(own));
+        wait_until("the session to be gone", || !is_alive(own_id));
         assert_free(&interrupted.name);
     }
 }
 
 /// Diesel's own, and what this crate asks before it.
 #[test]
-fn a_transaction_left_open_is_reported_as_that_however_often_its_rollback_is_interrupted() {
+fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
     for sql in ["", "ROLLBACK"] {
-        for_all_times("the roll-back", |interrupted, conn| {
-            let own = id(conn);
+        for_each_interruption_count("the roll-back", |interrupted, conn| {
+            let own_id = id(conn);
             let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
                 begin(conn)?;
                 interrupted.interrupt_at(sql)
@@ -313,18 +313,18 @@ fn a_transaction_left_open_is_reported_as_that_however_often_its_rollback_is_int
                 "`{sql}` interrupted {} times: {outcome:?}",
                 interrupted.times
             );
-            assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own));
+            assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own_id));
         });
     }
 }
 
 /// The session that was swapped out holds the lock, so it is the one to be killed.
 #[test]
-fn a_session_that_was_swapped_out_is_killed_however_often_that_is_interrupted() {
+fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
     for sql in ["", "KILL "] {
-        for_all_times("killing the stray session", |interrupted, conn| {
-            let (stray, mut spare) = (id(conn), interrupted.connect());
-            let own = id(&mut spare);
+        for_each_interruption_count("killing the stray session", |interrupted, conn| {
+            let (swapped_out, mut spare) = (id(conn), interrupted.connect());
+            let own_id = id(&mut spare);
             let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
                 mem::swap(conn, &mut spare);
                 interrupted.interrupt_at(sql)
@@ -334,19 +334,19 @@ fn a_session_that_was_swapped_out_is_killed_however_often_that_is_interrupted() 
                 "`{sql}` interrupted {} times: {outcome:?}",
                 interrupted.times
             );
-            assert_eq!(id(conn), own);
-            wait_until("the stray session to be gone", || !is_alive(stray));
+            assert_eq!(id(conn), own_id);
+            wait_until("the stray session to be gone", || !is_alive(swapped_out));
         });
     }
 }
 
 #[test]
-fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_query_is_interrupted() {
+fn the_transaction_of_a_swapped_in_connection_stays_open_despite_interruptions() {
     let table = fresh("t");
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
-    for_all_times("whose transaction it is", |interrupted, conn| {
+    for_each_interruption_count("whose transaction it is", |interrupted, conn| {
         let mut spare = interrupted.connect();
-        let own = id(&mut spare);
+        let own_id = id(&mut spare);
         begin(&mut spare).unwrap();
         spare.batch_execute(&format!("INSERT INTO {table} VALUES ({})", interrupted.times)).unwrap();
         let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
@@ -361,13 +361,13 @@ fn a_transaction_of_a_connection_that_was_swapped_in_survives_however_often_the_
         let rows = format!("SELECT COUNT(*) AS number FROM {table} WHERE a = {}", interrupted.times);
         assert_eq!(number(conn, &rows), Some(1), "interrupted {} times: rolled back", interrupted.times);
         assert_eq!(number(&mut connect(), &rows), Some(0), "interrupted {} times: committed", interrupted.times);
-        assert_eq!(id(conn), own);
+        assert_eq!(id(conn), own_id);
     });
 }
 
 /// The first release has shown that the lock was held to the end.
 #[test]
-fn a_lock_that_was_held_twice_is_not_lost_if_its_last_release_is_interrupted_after_its_effect() {
+fn a_lock_held_twice_is_not_lost_if_its_last_release_is_interrupted_after_taking_effect() {
     let interrupted = Interrupted::new(1);
     let (mut conn, lock, name) = (interrupted.connect(), interrupted.lock(), interrupted.name.clone());
     let outcome = lock.run(&mut conn, |conn| {

@@ -12,7 +12,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, Section};
 
 use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
-const TIMES: [u32; 5] = [1, 2, 4, 5, 9];
+const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
 /// A section whose transaction ends with `outcome`, and is interrupted so many times from then on. Its session must
 /// live.
@@ -21,7 +21,7 @@ fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let session = id(&mut conn);
     let lock = NamedLock::new(&name).unwrap().timeout(SOON);
-    let told = lock.run_transaction(&mut conn, |_| {
+    let result = lock.run_transaction(&mut conn, |_| {
         proxy.interrupt(times, "");
         outcome
     });
@@ -31,43 +31,47 @@ fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     // Neither in a transaction, nor marked broken.
     let again: Result<_, Error> = lock.run_transaction(&mut conn, |_| Ok(()));
     again.expect("a connection that is healthy");
-    told
+    result
 }
 
 #[test]
-fn a_rollback_of_a_sections_transaction_that_is_interrupted_costs_neither_the_session_nor_the_works_error() {
-    for times in TIMES {
-        let told = interrupted(times, Err(Error::NotFound));
-        assert!(matches!(told, Err(Error::NotFound)), "interrupted {times} times: {told:?}");
+fn an_interrupted_rollback_keeps_the_session_and_returns_the_closures_error() {
+    for times in INTERRUPTION_COUNTS {
+        let result = interrupted(times, Err(Error::NotFound));
+        assert!(matches!(result, Err(Error::NotFound)), "interrupted {times} times: {result:?}");
     }
 }
 
 /// The transaction around it may commit what the closure has written.
 #[test]
-fn a_savepoint_that_stays_is_reported_in_place_of_the_works_error() {
+fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_closures_error() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
     let mut guard = NamedLock::new(fresh("savepoint")).unwrap().acquire(conn).unwrap();
     begin(&mut *guard).unwrap();
-    let told: Result<(), Error> = guard.transaction(|_| {
+    let result: Result<(), Error> = guard.transaction(|_| {
         proxy.interrupt(1, "ROLLBACK TO");
         Err(Error::NotFound)
     });
-    assert!(matches!(told, Err(Error::DatabaseError(..))), "{told:?}");
+    assert!(matches!(result, Err(Error::DatabaseError(..))), "{result:?}");
 }
 
 #[test]
-fn a_commit_of_a_sections_transaction_that_is_interrupted_is_reported_and_does_not_cost_the_session() {
-    for times in TIMES {
-        let told = interrupted(times, Ok(()));
-        let expected = matches!(told, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. }));
-        assert!(expected, "interrupted {times} times: {told:?}");
+fn an_interrupted_commit_is_reported_and_keeps_the_session() {
+    for times in INTERRUPTION_COUNTS {
+        let result = interrupted(times, Ok(()));
+        let expected = matches!(result, Err(Error::DatabaseError(..) | Error::RollbackErrorOnCommit { .. }));
+        assert!(expected, "interrupted {times} times: {result:?}");
     }
 }
 
-/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on; `swallow`
-/// is what the closure makes of Diesel's error. The session must live, but not in the pool.
-fn interrupted_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Error>) -> Section<Result<(), Error>> {
+/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on;
+/// `handle_error` is what the closure makes of Diesel's error. The session must live, but not in the pool.
+fn interrupt_closures_rollback(
+    times: u32,
+    sql: &str,
+    handle_error: fn(Error) -> Result<(), Error>,
+) -> Section<Result<(), Error>> {
     let (proxy, name, table) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_own"), fresh("t"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).expect("a table");
     let rows = format!("SELECT COUNT(*) AS number FROM {table}");
@@ -82,7 +86,7 @@ fn interrupted_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Er
             proxy.interrupt(times, sql);
             Err(Error::NotFound)
         });
-        rolled_back.or_else(swallow)
+        rolled_back.or_else(handle_error)
     });
     let context = format!("`{sql}` interrupted {times} times");
     assert_eq!(proxy.interrupted(), times, "{context}");
@@ -100,9 +104,9 @@ fn interrupted_in_own(times: u32, sql: &str, swallow: fn(Error) -> Result<(), Er
 }
 
 #[test]
-fn a_rollback_of_the_closures_own_transaction_that_is_interrupted_does_not_cost_the_session() {
-    for (times, sql) in TIMES.into_iter().flat_map(|times| [(times, ""), (times, "ROLLBACK")]) {
-        let Section { value, error, .. } = interrupted_in_own(times, sql, Err);
+fn an_interrupted_rollback_inside_the_closure_is_reported_and_keeps_the_session() {
+    for (times, sql) in INTERRUPTION_COUNTS.into_iter().flat_map(|times| [(times, ""), (times, "ROLLBACK")]) {
+        let Section { value, error, .. } = interrupt_closures_rollback(times, sql, Err);
         // Of the `ROLLBACK`.
         assert!(matches!(value, Err(Error::DatabaseError(DatabaseErrorKind::Unknown, _))), "{value:?}");
         assert!(matches!(error, Some(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{error:?}");
@@ -110,10 +114,10 @@ fn a_rollback_of_the_closures_own_transaction_that_is_interrupted_does_not_cost_
 }
 
 #[test]
-fn a_closure_that_swallows_the_error_of_its_rollback_has_left_a_transaction_open() {
-    for times in TIMES {
-        let outcome = interrupted_in_own(times, "ROLLBACK", |_| Ok(())).into_result();
-        let told = outcome.map_err(NamedLockError::from);
-        assert!(matches!(told, Err(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{told:?}");
+fn a_closure_that_ignores_its_failed_rollback_gets_transaction_left_open() {
+    for times in INTERRUPTION_COUNTS {
+        let outcome = interrupt_closures_rollback(times, "ROLLBACK", |_| Ok(())).into_result();
+        let result = outcome.map_err(NamedLockError::from);
+        assert!(matches!(result, Err(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{result:?}");
     }
 }

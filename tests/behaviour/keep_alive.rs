@@ -23,9 +23,9 @@ use testkit::round_trips::{last_statement, round_trips_of};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-const OFTEN: Duration = Duration::from_millis(10);
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
-const ONCE: Duration = PATIENCE.saturating_add(SOON);
+const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
 
 #[track_caller]
 fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
@@ -35,7 +35,7 @@ fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
 }
 
 /// The server ends it after six seconds of idleness: enough for a ping that is late on a busy machine.
-fn impatient() -> DbConnection {
+fn connect_with_short_wait_timeout() -> DbConnection {
     let mut conn = connect();
     sql_query("SET SESSION wait_timeout = 6").execute(&mut conn).unwrap();
     conn
@@ -43,24 +43,24 @@ fn impatient() -> DbConnection {
 
 #[test]
 fn a_session_that_is_kept_alive_outlives_its_wait_timeout() {
-    let (mut conn, name) = (impatient(), fresh("kept_alive"));
-    let own = id(&mut conn);
+    let (mut conn, name) = (connect_with_short_wait_timeout(), fresh("kept_alive"));
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         let held = conn.keep_alive_while(Duration::from_millis(300), |watch| {
             thread::sleep(Duration::from_secs(7));
             (holder(&name), watch.is_lost())
         });
-        assert_eq!(id(conn), own, "the work has its connection back");
+        assert_eq!(id(conn), own_id, "the work has its connection back");
         Ok(held)
     });
-    assert_eq!(outcome.unwrap(), (Some(own), false));
+    assert_eq!(outcome.unwrap(), (Some(own_id), false));
     assert_free(&name);
 }
 
 /// Without this, the test above could not fail.
 #[test]
-fn a_session_that_is_not_kept_alive_does_not() {
-    let (mut conn, name) = (impatient(), fresh("not_kept_alive"));
+fn a_session_that_is_not_kept_alive_loses_its_lock_at_its_wait_timeout() {
+    let (mut conn, name) = (connect_with_short_wait_timeout(), fresh("not_kept_alive"));
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |_| {
         wait_until("the server to end the idle session", || holder(&name).is_none());
     }));
@@ -70,8 +70,8 @@ fn a_session_that_is_not_kept_alive_does_not() {
 fn a_pooled_connection_is_kept_alive_also_in_a_transaction() {
     let (pool, name) = (pool_of_one(), fresh("kept_alive_tx"));
     let outcome: Outcome<_> = pool.get().unwrap().with_named_lock_transaction(&name, SOON, |conn| {
-        Ok(conn.keep_alive_while(OFTEN, |watch| {
-            thread::sleep(10 * OFTEN);
+        Ok(conn.keep_alive_while(SHORT_INTERVAL, |watch| {
+            thread::sleep(10 * SHORT_INTERVAL);
             watch.is_lost()
         }))
     });
@@ -87,49 +87,49 @@ fn wait_for_pings(session: u64, count: usize) {
 }
 
 #[test]
-fn it_is_pinged_at_once_and_then_at_every_interval() {
+fn the_session_is_pinged_immediately_and_then_periodically() {
     let mut conn = connect();
-    let own = id(&mut conn);
-    let before = last_statement(own);
-    conn.keep_alive_while(ONCE, |_| wait_until("the first ping", || last_statement(own) > before));
-    conn.keep_alive_while(OFTEN, |_| wait_for_pings(own, 5));
+    let own_id = id(&mut conn);
+    let before = last_statement(own_id);
+    conn.keep_alive_while(LONG_INTERVAL, |_| wait_until("the first ping", || last_statement(own_id) > before));
+    conn.keep_alive_while(SHORT_INTERVAL, |_| wait_for_pings(own_id, 5));
 }
 
 #[test]
-fn a_ping_is_one_round_trip_on_a_warm_connection() {
+fn a_ping_takes_one_round_trip_on_a_warm_connection() {
     let mut conn = connect();
-    let ping = |conn: &mut DbConnection| conn.keep_alive_while(ONCE, |_| ());
+    let ping = |conn: &mut DbConnection| conn.keep_alive_while(LONG_INTERVAL, |_| ());
     ping(&mut conn);
     assert_eq!(round_trips_of(&mut conn, ping), (1, 0));
 }
 
 #[test]
-fn the_end_of_the_computation_does_not_wait_for_the_interval() {
+fn keep_alive_while_returns_without_waiting_for_the_interval() {
     let mut conn = connect();
     let start = Instant::now();
-    assert_eq!(conn.keep_alive_while(ONCE, |_| "value"), "value");
+    assert_eq!(conn.keep_alive_while(LONG_INTERVAL, |_| "value"), "value");
     assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
 }
 
 #[test]
 fn an_interval_of_zero_counts_as_a_millisecond() {
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let start = Instant::now();
     let (pings, _) =
-        round_trips_of(&mut conn, |conn| conn.keep_alive_while(Duration::ZERO, |_| wait_for_pings(own, 5)));
+        round_trips_of(&mut conn, |conn| conn.keep_alive_while(Duration::ZERO, |_| wait_for_pings(own_id, 5)));
     assert!(5 <= pings && pings <= 1 + start.elapsed().as_millis() as i64, "{pings} pings in {:?}", start.elapsed());
 }
 
 #[test]
-fn a_session_killed_during_the_computation_is_noticed_by_it_and_lost() {
+fn a_killed_session_is_reported_by_the_watch_and_by_the_section() {
     let (pool, name) = (pool_of_one(), fresh("killed_meanwhile"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let value = assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
-        conn.keep_alive_while(OFTEN, |watch| {
+        conn.keep_alive_while(SHORT_INTERVAL, |watch| {
             assert!(!watch.is_lost());
-            kill(own);
+            kill(own_id);
             wait_until("the loss to be seen", || watch.is_lost());
             "precious"
         })
@@ -140,10 +140,10 @@ fn a_session_killed_during_the_computation_is_noticed_by_it_and_lost() {
 }
 
 #[test]
-fn pings_that_kill_query_interrupts_are_no_loss() {
+fn interrupted_pings_do_not_count_as_a_lost_lock() {
     let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted"));
     let mut conn = DbConnection::establish(proxy.url()).unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         conn.keep_alive_while(Duration::from_millis(1), |watch| {
             // A real `KILL QUERY` may miss every ping, so the proxy interrupts one for certain.
@@ -151,7 +151,7 @@ fn pings_that_kill_query_interrupts_are_no_loss() {
             wait_until("an interrupted ping", || proxy.interrupted() == 1);
             let mut killer = connect();
             for _ in 0..300 {
-                killer.batch_execute(&format!("KILL QUERY {own}")).expect("KILL QUERY");
+                killer.batch_execute(&format!("KILL QUERY {own_id}")).expect("KILL QUERY");
                 // So that no ping meets two of them.
                 let interrupted = Instant::now();
                 wait_until("a ping after it", || watch.silent_for() < interrupted.elapsed() || watch.is_lost());
@@ -165,19 +165,19 @@ fn pings_that_kill_query_interrupts_are_no_loss() {
 
 /// What `is_lost` has said must hold at the end, although the session could continue.
 #[test]
-fn a_session_that_did_not_respond_is_lost_though_it_lives() {
+fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut conn, mut admin, name) = (connect(), connect(), fresh("refused"));
     // With none, no ping can be prepared.
-    let mut allow = |statements: u32| {
+    let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
     };
     let value = assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
-        allow(0);
-        conn.keep_alive_while(OFTEN, |watch| {
+        set_statement_limit(0);
+        conn.keep_alive_while(SHORT_INTERVAL, |watch| {
             wait_until("the loss to be seen", || watch.is_lost());
-            allow(10_000);
+            set_statement_limit(10_000);
             "precious"
         })
     }));
@@ -197,30 +197,30 @@ impl Instrumentation for PanicsOnPing {
 }
 
 #[test]
-fn a_panic_of_a_hook_in_a_ping_is_noticed_at_once_and_resumed_after_the_computation() {
+fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_after_the_closure() {
     let (mut conn, name) = (connect(), fresh("hook"));
-    let mut seen = false;
+    let mut has_continued = false;
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
             conn.set_instrumentation(PanicsOnPing);
-            conn.keep_alive_while(OFTEN, |watch| wait_until("the loss to be seen", || watch.is_lost()));
-            seen = true;
+            conn.keep_alive_while(SHORT_INTERVAL, |watch| wait_until("the loss to be seen", || watch.is_lost()));
+            has_continued = true;
             Ok(())
         });
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
-    assert!(!seen, "the work does not go on");
+    assert!(!has_continued, "the work does not go on");
     assert_free_soon(&name);
 }
 
 #[test]
-fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
+fn a_panic_in_the_closure_stops_the_pings_and_is_resumed() {
     let (pool, name) = (pool_of_one(), fresh("kept_alive_panic"));
     let start = Instant::now();
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
         let _: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
-            conn.keep_alive_while(ONCE, |_| -> () { panic_on_purpose() });
+            conn.keep_alive_while(LONG_INTERVAL, |_| -> () { panic_on_purpose() });
             Ok(())
         });
     }));
@@ -232,12 +232,12 @@ fn a_panic_of_the_computation_stops_the_pings_and_is_resumed() {
 
 /// Nothing fails then, but the time since the last response grows. The pings end when the network does.
 #[test]
-fn in_a_network_partition_the_computation_sees_for_how_long() {
+fn silent_for_grows_during_a_network_partition() {
     let (network, name) = (Proxy::to(server()), fresh("silent"));
     let mut conn = DbConnection::establish(network.url()).unwrap();
     let bound = Duration::from_millis(300);
     assert_lost(NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
-        conn.keep_alive_while(OFTEN, |watch| {
+        conn.keep_alive_while(SHORT_INTERVAL, |watch| {
             let start = Instant::now();
             wait_until("responses", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
             network.partition();
@@ -251,7 +251,7 @@ fn in_a_network_partition_the_computation_sees_for_how_long() {
 }
 
 #[test]
-fn the_watch_can_be_read_from_any_thread() {
-    fn shared(_: &(impl Send + Sync + 'static)) {}
-    connect().keep_alive_while(ONCE, |watch: &Watch| shared(watch));
+fn the_watch_is_send_and_sync() {
+    fn assert_send_sync(_: &(impl Send + Sync + 'static)) {}
+    connect().keep_alive_while(LONG_INTERVAL, |watch: &Watch| assert_send_sync(watch));
 }

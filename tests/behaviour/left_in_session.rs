@@ -30,7 +30,7 @@ fn locked_tables_stay_in_a_pooled_session_until_its_next_transaction() {
 }
 
 #[test]
-fn a_section_that_calls_a_procedure_with_result_sets_is_confirmed() {
+fn a_section_that_calls_a_procedure_with_result_sets_succeeds() {
     let procedure = fresh("procedure");
     let body = "BEGIN SELECT 1 AS number; SELECT 2 AS number; END";
     connect().batch_execute(&format!("CREATE PROCEDURE {procedure}() {body}")).unwrap();
@@ -46,7 +46,7 @@ fn a_section_that_calls_a_procedure_with_result_sets_is_confirmed() {
 
 /// libmariadb reads them, libmysqlclient does not, and then no statement is possible on that connection any more.
 #[test]
-fn result_sets_that_execute_leaves_unread_leave_no_lock_behind() {
+fn the_lock_is_freed_even_if_execute_leaves_result_sets_unread() {
     let procedure = fresh("procedure");
     connect().batch_execute(&format!("CREATE PROCEDURE {procedure}() SELECT 1 AS number")).unwrap();
     let (mut conn, name) = (connect(), fresh("call"));

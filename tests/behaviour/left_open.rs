@@ -10,10 +10,10 @@ type Outcome<T> = Result<T, NamedLockError>;
 
 /// DDL commits, and the savepoint of the inner level is gone with it.
 #[test]
-fn two_levels_that_are_left_open_after_ddl_are_reported_and_the_session_lives() {
+fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives() {
     for levels in [1, 2, 3] {
         let (name, table, mut conn) = (fresh("ddl"), fresh("ddl"), connect());
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
             (0..levels).try_for_each(|_| begin(conn))?;
             conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB"))?;
@@ -24,13 +24,13 @@ fn two_levels_that_are_left_open_after_ddl_are_reported_and_the_session_lives() 
             "{levels}: {outcome:?}"
         );
         assert_free(&name);
-        assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own), "{levels}");
+        assert_eq!(conn.transaction(|conn| QueryResult::Ok(id(conn))), Ok(own_id), "{levels}");
     }
 }
 
 /// Statements that are sent as text count for such a limit, prepared ones don't.
 #[test]
-fn a_roll_back_that_the_accounts_limit_refuses_costs_the_session_and_frees_the_lock() {
+fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lock() {
     let (name, account, table) = (fresh("limited_account"), fresh("u"), fresh("t"));
     assert!(server().pid().is_some(), "unset DATABASE_URL: this test makes an account");
     let limit = "WITH MAX_QUERIES_PER_HOUR 60";

@@ -9,23 +9,23 @@ use testkit::{logged::logged, world::*};
 #[test]
 fn acquired_and_released_are_logged_at_debug_with_their_times_and_the_connection() {
     let (mut conn, name) = (connect(), fresh("log"));
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let entries = logged(|| {
         conn.with_named_lock(&name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
     });
     let [acquired, released] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!((acquired.level, released.level), (Level::Debug, Level::Debug));
     // In the text, too: most loggers don't show the keys.
-    let times = acquired.text.strip_prefix(&format!("acquired named lock `{name}` on connection {own}: waited "));
+    let times = acquired.text.strip_prefix(&format!("acquired named lock `{name}` on connection {own_id}: waited "));
     assert!(times.is_some_and(|times| times.ends_with('s')), "{acquired:?}");
-    let times = released.text.strip_prefix(&format!("released named lock `{name}` on connection {own}: waited "));
+    let times = released.text.strip_prefix(&format!("released named lock `{name}` on connection {own_id}: waited "));
     assert!(times.is_some_and(|times| times.contains("s, held ")), "{released:?}");
     assert_eq!(acquired.keys, ["waited", "connection"]);
     assert_eq!(released.keys, ["waited", "held", "connection"]);
 }
 
 #[test]
-fn an_error_of_ours_that_the_works_error_hides_is_logged_at_warn() {
+fn a_lock_error_hidden_by_the_closures_error_is_logged_at_warn() {
     let (mut conn, name) = (connect(), fresh("log_hidden"));
     let entries = logged(|| {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
@@ -39,7 +39,7 @@ fn an_error_of_ours_that_the_works_error_hides_is_logged_at_warn() {
 }
 
 #[test]
-fn a_transaction_left_open_that_a_lost_lock_hides_is_logged_at_warn() {
+fn a_lost_lock_and_a_transaction_left_open_are_both_logged_at_warn() {
     let (mut conn, name) = (connect(), fresh("log_left_open"));
     let entries = logged(|| {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
@@ -55,24 +55,24 @@ fn a_transaction_left_open_that_a_lost_lock_hides_is_logged_at_warn() {
 }
 
 #[test]
-fn a_lost_lock_is_one_warning() {
+fn a_lost_lock_logs_exactly_one_warning() {
     let (mut conn, name) = (connect(), fresh("log_marked"));
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let entries = logged(|| {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |_| {
-            kill(own);
-            wait_until("the killed session to be gone", || !is_alive(own));
+            kill(own_id);
+            wait_until("the killed session to be gone", || !is_alive(own_id));
             Ok(())
         });
         assert!(outcome.is_err());
     });
     let warnings: Vec<_> = entries.iter().filter(|entry| entry.level == Level::Warn).collect();
     assert!(warnings.len() == 1 && warnings[0].text.contains("was lost"), "{entries:?}");
-    assert!(warnings[0].text.contains(&format!(" (connection {own}: waited ")), "{entries:?}");
+    assert!(warnings[0].text.contains(&format!(" (connection {own_id}: waited ")), "{entries:?}");
 }
 
 #[test]
-fn a_lock_that_was_not_free_is_not_a_warning() {
+fn trying_a_busy_lock_logs_no_warning() {
     let (mut conn, name) = (connect(), fresh("log_busy"));
     let _elsewhere = hold_elsewhere(&name);
     let entries = logged(|| {

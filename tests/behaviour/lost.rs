@@ -21,18 +21,18 @@ use testkit::{
 type Outcome<T> = Result<T, NamedLockError>;
 
 #[test]
-fn a_session_killed_during_the_work_is_lost_and_the_pool_replaces_it() {
+fn a_session_killed_in_the_closure_returns_lost_and_the_pool_replaces_it() {
     let (pool, name) = (pool_of_one(), fresh("killed"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |_| {
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok("precious")
     });
     match outcome {
         Err(NamedLockError::Lost { connection_id, source, .. }) => {
-            assert_eq!(connection_id, own);
+            assert_eq!(connection_id, own_id);
             assert!(source.is_some(), "the release failed with something");
         }
         other => panic!("{other:?}"),
@@ -55,12 +55,12 @@ fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
 }
 
 #[test]
-fn the_value_of_work_whose_session_was_killed_is_kept_by_a_section() {
+fn section_returns_the_closures_value_although_the_session_was_killed() {
     let (mut conn, name) = (connect(), fresh("killed_value"));
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let section = NamedLock::new(&name).unwrap().section(&mut conn, |_| {
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         "precious"
     });
     let section = section.unwrap();
@@ -69,7 +69,7 @@ fn the_value_of_work_whose_session_was_killed_is_kept_by_a_section() {
 }
 
 #[test]
-fn the_error_of_work_whose_session_was_killed_wins() {
+fn the_closures_error_takes_precedence_over_a_lost_lock() {
     let (pool, name) = (pool_of_one(), fresh("killed_err"));
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
@@ -85,14 +85,14 @@ fn the_error_of_work_whose_session_was_killed_wins() {
 }
 
 #[test]
-fn a_session_killed_in_a_transaction_of_the_work_is_lost() {
+fn a_session_killed_with_a_transaction_open_returns_lost() {
     let (pool, name) = (pool_of_one(), fresh("killed_tx"));
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         begin(conn)?;
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
@@ -118,7 +118,7 @@ fn a_panic_after_the_session_was_killed_is_resumed() {
 }
 
 #[test]
-fn a_closure_that_releases_the_lock_by_hand_loses_it() {
+fn releasing_the_lock_with_raw_sql_returns_lost_and_keeps_the_session() {
     let (pool, name) = (pool_of_one(), fresh("self_released"));
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
@@ -131,30 +131,30 @@ fn a_closure_that_releases_the_lock_by_hand_loses_it() {
 }
 
 #[test]
-fn a_lock_that_another_session_got_is_lost_and_stays_held_there() {
+fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
     let (mut conn, name) = (connect(), fresh("stolen"));
-    let mut thief = connect();
+    let mut new_holder = connect();
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         release_lock(conn, &name);
-        Ok(get_lock(&mut thief, &name, 0))
+        Ok(get_lock(&mut new_holder, &name, 0))
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
-    assert_eq!(holder(&name), Some(id(&mut thief)));
+    assert_eq!(holder(&name), Some(id(&mut new_holder)));
 }
 
 #[test]
-fn a_connection_swapped_in_the_closure_is_reported_and_the_stray_session_killed() {
+fn a_connection_swap_is_reported_and_the_swapped_out_session_is_killed() {
     let (pool, name) = (pool_of_one(), fresh("swapped"));
     let mut conn = pool.get().unwrap();
     let mut other = connect();
-    let (own, others) = (id(&mut conn), id(&mut other));
+    let (own_id, other_id) = (id(&mut conn), id(&mut other));
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         mem::swap(&mut **conn, &mut other);
         Ok(())
     });
     match outcome {
         Err(NamedLockError::ConnectionSwapped { expected, found, ended, .. }) => {
-            assert_eq!((expected.get(), found.get(), ended), (own, others, true));
+            assert_eq!((expected.get(), found.get(), ended), (own_id, other_id, true));
         }
         other => panic!("{other:?}"),
     }
@@ -201,7 +201,7 @@ fn a_swapped_in_connection_keeps_its_own_transaction_and_its_own_locks() {
 }
 
 #[test]
-fn a_connection_that_diesel_calls_broken_is_refused_before_any_work() {
+fn a_connection_marked_as_broken_is_refused_before_the_closure_runs() {
     use diesel::connection::{AnsiTransactionManager, TransactionManager};
     let (mut conn, name) = (connect(), fresh("broken"));
     AnsiTransactionManager::transaction_manager_status_mut(&mut conn).set_in_error();
@@ -212,14 +212,14 @@ fn a_connection_that_diesel_calls_broken_is_refused_before_any_work() {
 }
 
 #[test]
-fn a_connection_whose_server_is_gone_is_refused_and_the_pool_replaces_it() {
+fn a_dead_connection_returns_broken_and_the_pool_replaces_it() {
     let (pool, name) = (pool_of_one(), fresh("gone"));
     let plain = NamedLock::new(&name).unwrap();
     for lock in [plain.clone(), plain.clone().timeout(Duration::from_millis(1)), plain.reentrant()] {
         let mut conn = pool.get().unwrap();
-        let own = id(&mut conn);
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        let own_id = id(&mut conn);
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         let outcome: Outcome<()> = lock.run(&mut conn, |_| unreachable!("refused"));
         assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
         drop(conn);
@@ -228,29 +228,29 @@ fn a_connection_whose_server_is_gone_is_refused_and_the_pool_replaces_it() {
 }
 
 #[test]
-fn a_swapped_out_session_that_holds_the_lock_no_more_is_left_alone() {
+fn a_swapped_out_session_that_no_longer_holds_the_lock_is_not_killed() {
     let (mut conn, name) = (connect(), fresh("swapped_innocent"));
     let mut other = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         release_lock(conn, &name);
         mem::swap(conn, &mut other);
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. })), "{outcome:?}");
-    assert!(is_alive(own));
+    assert!(is_alive(own_id));
 }
 
 /// There, the connection id belongs to somebody else.
 #[test]
-fn a_connection_to_another_server_swapped_in_kills_no_session_there() {
+fn swapping_in_a_connection_to_another_server_kills_no_session_there() {
     // Both are new, so that their connection ids are not far apart, however many connections other tests have made.
     let [here, there] = side_by_side(|_| Server::start(server().product()).expect("a server of its own"));
-    let (mut conn, mut innocent, name) = (connect_to(&here), connect_to(&there), fresh("swapped_server"));
-    while id(&mut conn) != id(&mut innocent) {
-        match id(&mut conn) < id(&mut innocent) {
+    let (mut conn, mut unrelated, name) = (connect_to(&here), connect_to(&there), fresh("swapped_server"));
+    while id(&mut conn) != id(&mut unrelated) {
+        match id(&mut conn) < id(&mut unrelated) {
             true => conn = connect_to(&here),
-            false => innocent = connect_to(&there),
+            false => unrelated = connect_to(&there),
         }
     }
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
@@ -263,25 +263,25 @@ fn a_connection_to_another_server_swapped_in_kills_no_session_there() {
         }
         other => panic!("{other:?}"),
     }
-    sql_query("DO 0").execute(&mut innocent).expect("nobody was ended there");
+    sql_query("DO 0").execute(&mut unrelated).expect("nobody was ended there");
 }
 
 #[test]
-fn a_connection_swapped_inside_a_re_entrant_section_is_reported_and_left_to_the_outer_one() {
+fn a_swap_in_a_re_entrant_section_is_reported_and_leaves_the_outer_lock_held() {
     let (mut conn, name) = (connect(), fresh("swapped_reentrant"));
     let mut other = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let outcome: Outcome<_> = NamedLock::new(&name).unwrap().reentrant().run(&mut conn, |conn| {
         mem::swap(conn, &mut other);
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { ended: false, .. })), "{outcome:?}");
-    assert_eq!(holder(&name), Some(own), "a lock taken by hand is not ours to release");
+    assert_eq!(holder(&name), Some(own_id), "a lock taken by hand is not ours to release");
 }
 
 #[test]
-fn a_transaction_that_is_rolled_back_while_the_lock_was_lost_as_well_is_not_forgotten() {
+fn the_connection_stays_usable_after_a_lost_lock_with_a_transaction_left_open() {
     let (mut conn, name) = (connect(), fresh("lost_and_open"));
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         begin(conn)?;
@@ -293,12 +293,12 @@ fn a_transaction_that_is_rolled_back_while_the_lock_was_lost_as_well_is_not_forg
 
 /// Diesel would return that of the `ROLLBACK`.
 #[test]
-fn the_error_of_a_transactions_work_wins_over_that_of_its_rollback() {
+fn the_closures_error_takes_precedence_over_a_failed_rollback() {
     let name = fresh("killed_and_failed");
     let outcome: Outcome<()> = connect().with_named_lock_transaction(&name, SOON, |conn| {
-        let own = id(conn);
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        let own_id = id(conn);
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         Err(NamedLockError::Database(Error::NotFound))
     });
     assert!(matches!(outcome, Err(NamedLockError::Database(Error::NotFound))), "{outcome:?}");
@@ -307,12 +307,12 @@ fn the_error_of_a_transactions_work_wins_over_that_of_its_rollback() {
 
 /// The error of the work wins, here that of `COMMIT`.
 #[test]
-fn a_session_killed_inside_a_transaction_is_one_warning_and_its_loss_can_be_learnt_of() {
+fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
     let name = fresh("killed_in_transaction");
     let work = |conn: &mut DbConnection| -> Outcome<()> {
-        let own = id(conn);
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        let own_id = id(conn);
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok(())
     };
     let entries = logged(|| {

@@ -29,7 +29,7 @@ fn text() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn every_name_that_is_accepted_is_one_lock_on_the_server() {
+fn every_valid_name_locks_that_same_name_on_the_server() {
     let ours = std::cell::RefCell::new(connect());
     let theirs = std::cell::RefCell::new(connect());
     for_all(400, text().prop_filter("valid", |text| LockName::new(text.as_str()).is_ok()), |text| {
@@ -45,7 +45,7 @@ fn every_name_that_is_accepted_is_one_lock_on_the_server() {
 }
 
 #[test]
-fn a_name_is_accepted_if_and_only_if_it_has_1_to_64_characters_that_the_servers_take() {
+fn a_name_is_valid_if_and_only_if_it_has_1_to_64_supported_characters() {
     for_all(2000, text(), |text| {
         let chars = text.chars().count();
         let fits = (1..=64).contains(&chars) && text.chars().all(|c| c != '\0' && c <= '\u{FFFF}');
@@ -59,9 +59,9 @@ fn a_name_is_accepted_if_and_only_if_it_has_1_to_64_characters_that_the_servers_
 #[test]
 fn bad_names_are_refused_before_any_io() {
     let mut conn = connect();
-    let own = id(&mut conn);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    let own_id = id(&mut conn);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     let too_long = "x".repeat(65);
     for bad in ["", &too_long, "lock🔒", "nul\0"] {
         let outcome: Result<(), NamedLockError> = conn.with_named_lock(bad, SOON, |_| unreachable!("refused"));
@@ -88,7 +88,7 @@ fn the_longest_names_are_accepted_by_the_server() {
 }
 
 #[test]
-fn an_error_about_a_name_says_which_and_what_to_do() {
+fn an_invalid_name_error_shows_the_name_and_the_remedy() {
     let message = |name: &str| LockName::new(name).unwrap_err().to_string();
     assert_eq!(
         message(&"x".repeat(65)),
@@ -123,7 +123,7 @@ fn hashed_names_never_change() {
 }
 
 #[test]
-fn any_text_has_a_hashed_name_that_is_valid() {
+fn hashing_any_text_gives_a_valid_name() {
     for_all(2000, text(), |text| {
         let name = LockName::hashed(&text);
         prop_assert_eq!(LockName::new(name.as_str()), Ok(name));
@@ -183,7 +183,7 @@ fn names_can_be_given_as_any_kind_of_text() {
 }
 
 #[test]
-fn names_are_taken_as_str_string_and_checked_name() {
+fn with_named_lock_accepts_str_string_and_lock_name() {
     let (mut conn, name) = (connect(), fresh("kinds"));
     let checked = LockName::new(name.as_str()).unwrap();
     let outcomes: [Result<Option<u64>, NamedLockError>; 5] = [
@@ -193,9 +193,9 @@ fn names_are_taken_as_str_string_and_checked_name() {
         conn.with_named_lock(&checked, SOON, |_| Ok(holder(&name))),
         conn.with_named_lock(checked.clone(), SOON, |_| Ok(holder(&name))),
     ];
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     for outcome in outcomes {
-        assert_eq!(outcome.unwrap(), Some(own));
+        assert_eq!(outcome.unwrap(), Some(own_id));
     }
 }
 
@@ -219,7 +219,7 @@ fn locks_of(name: &str) -> [NamedLock; 2] {
 
 /// Otherwise it would be released by another name, and go back to the pool held.
 #[test]
-fn a_name_is_the_same_when_the_work_has_set_another_character_set() {
+fn the_lock_is_released_after_the_closure_changes_the_character_set() {
     for (charset, letters) in CHARACTER_SETS.iter().flat_map(|charset| LETTERS.map(|letters| (charset, letters))) {
         let (pool, name) = (pool_of_one(), fresh(letters));
         for lock in locks_of(&name) {
@@ -239,7 +239,7 @@ fn a_name_is_the_same_when_the_work_has_set_another_character_set() {
 }
 
 #[test]
-fn a_name_is_the_same_for_sessions_of_different_character_sets() {
+fn sessions_with_different_character_sets_share_the_same_lock() {
     for (charset, letters) in CHARACTER_SETS.iter().flat_map(|charset| LETTERS.map(|letters| (charset, letters))) {
         let (mut one, mut other, name) = (connect(), connect(), fresh(letters));
         other.batch_execute(&format!("SET {charset}")).unwrap();
@@ -251,9 +251,9 @@ fn a_name_is_the_same_for_sessions_of_different_character_sets() {
             let inner = inner.unwrap();
             let is_busy = matches!(&inner, Err(NamedLockError::Timeout { name: busy, .. }) if *busy == *name);
             assert!(is_busy, "{charset}: {inner:?}");
-            let own = id(&mut other);
+            let own_id = id(&mut other);
             let seen: Result<_, NamedLockError> = lock.run(&mut other, |_| Ok(holder(&name)));
-            assert_eq!(seen.unwrap(), Some(own), "{charset}: the text of a session of UTF-8 names the same lock");
+            assert_eq!(seen.unwrap(), Some(own_id), "{charset}: the text of a session of UTF-8 names the same lock");
         }
     }
 }

@@ -18,7 +18,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::{backend::DbConnection, world::*};
 
-fn counter() -> String {
+fn create_counter_table() -> String {
     let table = fresh("trouble");
     connect()
         .batch_execute(&format!(
@@ -35,8 +35,8 @@ fn read(conn: &mut DbConnection, table: &str) -> Option<i64> {
 /// Error 1205, "Lock wait timeout exceeded", and a named lock that was not free: told apart by their variants, for
 /// Diesel tells no numbers.
 #[test]
-fn a_row_lock_and_a_named_lock_that_time_out_are_different_errors() {
-    let (table, name) = (counter(), fresh("told_apart"));
+fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
+    let (table, name) = (create_counter_table(), fresh("told_apart"));
     let mut other = connect();
     other.batch_execute(&format!("BEGIN; UPDATE {table} SET n = 6")).unwrap();
     let mut conn = connect();
@@ -72,8 +72,8 @@ fn a_row_lock_and_a_named_lock_that_time_out_are_different_errors() {
 
 /// InnoDB rolls back the statement only. The section as a whole does not keep half of its work.
 #[test]
-fn what_was_written_before_a_row_lock_timed_out_is_rolled_back_with_the_section() {
-    let (free, taken, name) = (counter(), counter(), fresh("half"));
+fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
+    let (free, taken, name) = (create_counter_table(), create_counter_table(), fresh("half"));
     let mut other = connect();
     other.batch_execute(&format!("BEGIN; UPDATE {taken} SET n = 6")).unwrap();
     let mut conn = connect();
@@ -90,7 +90,7 @@ fn what_was_written_before_a_row_lock_timed_out_is_rolled_back_with_the_section(
 
 /// "Could not obtain the lock within 10 seconds."
 #[test]
-fn a_retry_with_backoff_gets_the_lock_and_has_learnt_its_holder() {
+fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
     let (pool, name) = (pool_of_one(), fresh("retry"));
     let mut elsewhere = hold_elsewhere(&name);
     let id_elsewhere = elsewhere.id;
@@ -119,8 +119,8 @@ fn a_retry_with_backoff_gets_the_lock_and_has_learnt_its_holder() {
 
 /// By hand, in the order in which it is always done wrong. A section in such a transaction is refused.
 #[test]
-fn a_snapshot_that_is_older_than_a_lock_by_hand_does_not_see_the_last_holders_write() {
-    let (table, name) = (counter(), fresh("stale"));
+fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_refused() {
+    let (table, name) = (create_counter_table(), fresh("stale"));
     let mut conn = connect();
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").unwrap();
     let mut last_holder = hold_elsewhere(&name);
@@ -147,7 +147,7 @@ fn a_snapshot_that_is_older_than_a_lock_by_hand_does_not_see_the_last_holders_wr
 
 /// Elsewhere, the default is to wait for ever. (That timeouts are kept is tested in `waiting`.)
 #[test]
-fn no_section_waits_for_ever_unless_it_asks_for_it() {
+fn the_default_timeout_is_ten_seconds_and_not_forever() {
     let lock = NamedLock::new("default").unwrap();
     assert_eq!(lock, lock.clone().timeout(NamedLock::DEFAULT_TIMEOUT));
     assert_ne!(lock, lock.clone().wait_forever());
@@ -155,22 +155,22 @@ fn no_section_waits_for_ever_unless_it_asks_for_it() {
 }
 
 #[test]
-fn a_wait_for_ever_can_be_interrupted() {
+fn kill_query_interrupts_wait_forever() {
     let name = fresh("for_ever");
     let mut conn = connect();
-    let own = id(&mut conn);
-    let (tell, told) = mpsc::channel();
+    let own_id = id(&mut conn);
+    let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         // A failed assertion drops this, which ends the wait of the thread that the scope joins.
         let _elsewhere = hold_elsewhere(&name);
         scope.spawn(|| {
             let lock = NamedLock::new(&name).unwrap().wait_forever();
             let outcome: Result<(), NamedLockError> = lock.run(&mut conn, |_| Ok(()));
-            tell.send(outcome).unwrap();
+            sender.send(outcome).unwrap();
         });
-        wait_until_waiting(own);
-        kill_query(own);
-        let outcome = told.recv_timeout(SOON).expect("the wait to end");
+        wait_until_waiting(own_id);
+        kill_query(own_id);
+        let outcome = receiver.recv_timeout(SOON).expect("the wait to end");
         assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
     });
 }

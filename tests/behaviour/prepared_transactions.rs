@@ -24,7 +24,7 @@ fn lock() -> NamedLock {
 }
 
 /// Runs the scenario without and with the option, each on an empty table `t`.
-fn both_ways(scenario: impl Fn(&NamedLock, &mut DbConnection, &Database)) {
+fn with_and_without_option(scenario: impl Fn(&NamedLock, &mut DbConnection, &Database)) {
     for lock in [lock(), lock().prepared_transaction()] {
         let database = database();
         let mut conn = database.connect();
@@ -47,7 +47,7 @@ fn rows(conn: &mut DbConnection) -> i64 {
 }
 
 #[test]
-fn it_takes_four_round_trips_instead_of_eight() {
+fn a_prepared_transaction_takes_four_round_trips_instead_of_eight() {
     for (lock, round_trips) in [(lock(), 8), (lock().prepared_transaction(), 4)] {
         let section = |conn: &mut DbConnection| lock.run_transaction(conn, |_| Ok::<_, Error>(())).unwrap();
         let mut conn = connect();
@@ -57,7 +57,7 @@ fn it_takes_four_round_trips_instead_of_eight() {
 }
 
 #[test]
-fn a_pool_uses_the_option() {
+fn a_lock_pool_honours_prepared_transaction() {
     let (locks, (queries, seen)) = (NamedLockPool::new(pool_of_one()), mpsc::channel());
     locks.pool().get().unwrap().set_instrumentation(move |event: InstrumentationEvent<'_>| {
         if let InstrumentationEvent::StartQuery { query, .. } = event {
@@ -71,7 +71,7 @@ fn a_pool_uses_the_option() {
 #[test]
 fn ok_commits_and_an_error_or_a_panic_rolls_back_whatever_the_settings() {
     for setting in ["autocommit = 1", "autocommit = 0", "completion_type = CHAIN"] {
-        both_ways(|lock, conn, database| {
+        with_and_without_option(|lock, conn, database| {
             conn.batch_execute(&format!("SET {setting}")).unwrap();
             assert_eq!(lock.run_transaction(conn, insert_and_fail), Err(Error::NotFound));
             let panics = || lock.run_transaction(conn, |conn| insert(conn).inspect(|()| panic_on_purpose()));
@@ -84,7 +84,7 @@ fn ok_commits_and_an_error_or_a_panic_rolls_back_whatever_the_settings() {
 
 #[test]
 fn a_nested_transaction_is_a_savepoint_and_hooks_see_the_same_events() {
-    both_ways(|lock, conn, _| {
+    with_and_without_option(|lock, conn, _| {
         let (events, seen) = mpsc::channel();
         conn.set_instrumentation(move |event: InstrumentationEvent<'_>| match event {
             InstrumentationEvent::BeginTransaction { depth, .. } => events.send(("begin", depth.get())).unwrap(),
@@ -101,7 +101,7 @@ fn a_nested_transaction_is_a_savepoint_and_hooks_see_the_same_events() {
 
 #[test]
 fn set_transaction_applies_to_the_next_transaction_only() {
-    both_ways(|lock, conn, database| {
+    with_and_without_option(|lock, conn, database| {
         let sees_a_later_commit = |conn: &mut DbConnection| {
             let before = rows(conn);
             insert(&mut database.connect()).map(|()| rows(conn) > before)
@@ -117,7 +117,7 @@ fn set_transaction_applies_to_the_next_transaction_only() {
 
 #[test]
 fn a_test_transaction_is_not_committed() {
-    both_ways(|lock, conn, database| {
+    with_and_without_option(|lock, conn, database| {
         conn.begin_test_transaction().unwrap();
         lock.run_transaction(conn, insert).unwrap();
         assert_eq!((rows(conn), rows(&mut database.connect())), (1, 0));
@@ -126,7 +126,7 @@ fn a_test_transaction_is_not_committed() {
 
 #[test]
 fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_usable() {
-    both_ways(|lock, _, database| {
+    with_and_without_option(|lock, _, database| {
         let proxy = InterruptingProxy::to(server().tcp_url());
         let mut conn = DbConnection::establish(proxy.url()).unwrap();
         conn.batch_execute(&format!("USE {}", database.name)).unwrap();
@@ -144,7 +144,7 @@ fn an_interrupted_commit_is_reported_and_rolled_back_on_a_connection_that_stays_
 
 #[test]
 fn nothing_is_committed_if_the_closure_leaves_a_savepoint_open() {
-    both_ways(|lock, conn, database| {
+    with_and_without_option(|lock, conn, database| {
         let error = lock.run_transaction(conn, |conn| begin(conn).and_then(|()| insert(conn))).unwrap_err();
         assert!(matches!(error.into(), NamedLockError::TransactionLeftOpen { .. }));
         assert_eq!(rows(&mut database.connect()), 0);

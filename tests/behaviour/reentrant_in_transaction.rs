@@ -16,13 +16,13 @@ use testkit::{
 
 type Outcome = Result<(), NamedLockError>;
 
-fn shop() -> (Database, NamedLock) {
+fn sales_table_and_lock() -> (Database, NamedLock) {
     let database = database();
     database.connect().batch_execute("CREATE TABLE sales (n INT)").unwrap();
     (database, NamedLock::new(fresh("sales")).unwrap().reentrant())
 }
 
-fn sell(conn: &mut DbConnection, n: i32) -> Outcome {
+fn insert_sale(conn: &mut DbConnection, n: i32) -> Outcome {
     Ok(conn.batch_execute(&format!("INSERT INTO sales VALUES ({n})"))?)
 }
 
@@ -32,7 +32,7 @@ fn committed(database: &Database) -> Vec<i32> {
 
 #[test]
 fn inner_sections_of_each_kind_neither_commit_nor_release() {
-    let ((database, one), shared) = (shop(), SharedLock::new(fresh("shared")).unwrap());
+    let ((database, one), shared) = (sales_table_and_lock(), SharedLock::new(fresh("shared")).unwrap());
     let kinds = [
         one.clone().prepared_transaction(),
         one.clone().idle_limit(PATIENCE),
@@ -45,9 +45,9 @@ fn inner_sections_of_each_kind_neither_commit_nor_release() {
     let mut conn = database.connect();
     for lock in kinds.map(NamedLock::reentrant) {
         let outcome = lock.run_transaction(&mut conn, |conn| {
-            sell(conn, 1)?;
-            lock.run(conn, |conn| sell(conn, 2))?;
-            lock.run_transaction(conn, |conn| lock.run(conn, |conn| sell(conn, 3)))?;
+            insert_sale(conn, 1)?;
+            lock.run(conn, |conn| insert_sale(conn, 2))?;
+            lock.run_transaction(conn, |conn| lock.run(conn, |conn| insert_sale(conn, 3)))?;
             Ok::<_, NamedLockError>(committed(&database))
         });
         assert_eq!((outcome.unwrap(), committed(&database)), (vec![], vec![1, 2, 3]), "{lock:?}");
@@ -57,23 +57,23 @@ fn inner_sections_of_each_kind_neither_commit_nor_release() {
 
 #[test]
 fn an_inner_section_rolls_back_only_its_own_savepoints() {
-    let (database, lock) = shop();
+    let (database, lock) = sales_table_and_lock();
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
-        sell(conn, 1)?;
-        lock.run_transaction(conn, |conn| sell(conn, 2).and(Outcome::Err(Error::NotFound.into()))).unwrap_err();
-        let left_open = lock.run(conn, |conn| begin(conn).map(|()| sell(conn, 3))?);
+        insert_sale(conn, 1)?;
+        lock.run_transaction(conn, |conn| insert_sale(conn, 2).and(Outcome::Err(Error::NotFound.into()))).unwrap_err();
+        let left_open = lock.run(conn, |conn| begin(conn).map(|()| insert_sale(conn, 3))?);
         assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{left_open:?}");
-        let panics = || lock.run_transaction(conn, |conn| sell(conn, 4).map(|()| panic_on_purpose()));
+        let panics = || lock.run_transaction(conn, |conn| insert_sale(conn, 4).map(|()| panic_on_purpose()));
         assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
-        sell(conn, 5)
+        insert_sale(conn, 5)
     });
     outcome.unwrap();
     assert_eq!(committed(&database), [1, 5]);
 }
 
 #[test]
-fn an_inner_savepoint_that_is_gone_does_not_cost_the_session() {
-    let (database, lock) = shop();
+fn the_session_survives_if_an_implicit_commit_removes_an_inner_savepoint() {
+    let (database, lock) = sales_table_and_lock();
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
         // Not even if the session keeps no record of its errors.
         conn.batch_execute("SET max_error_count = 0")?;
@@ -81,21 +81,21 @@ fn an_inner_savepoint_that_is_gone_does_not_cost_the_session() {
         let left_open =
             lock.run(conn, |conn| Outcome::Ok(begin(conn).and_then(|()| conn.batch_execute("TRUNCATE sales"))?));
         assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. })), "{left_open:?}");
-        sell(conn, 1)
+        insert_sale(conn, 1)
     });
     outcome.unwrap();
     assert_eq!(committed(&database), [1]);
 }
 
 #[test]
-fn what_an_inner_section_left_open_is_never_committed_although_its_rollback_is_interrupted() {
+fn an_inner_savepoint_left_open_is_not_committed_if_its_rollback_is_interrupted() {
     for savepoints in [1, 2] {
-        let (database, lock) = shop();
+        let (database, lock) = sales_table_and_lock();
         let proxy = InterruptingProxy::to(&database.tcp_url());
         let outcome = lock.run_transaction(&mut DbConnection::establish(proxy.url()).unwrap(), |conn| {
             let left_open = lock.run(conn, |conn| {
                 proxy.interrupt(savepoints, "ROLLBACK TO");
-                (0..savepoints).try_for_each(|_| begin(conn).map(|()| sell(conn, 1))?)
+                (0..savepoints).try_for_each(|_| begin(conn).map(|()| insert_sale(conn, 1))?)
             });
             assert!(matches!(left_open, Err(NamedLockError::Lost { .. })), "{left_open:?}");
             Outcome::Ok(())
@@ -107,8 +107,8 @@ fn what_an_inner_section_left_open_is_never_committed_although_its_rollback_is_i
 }
 
 #[test]
-fn a_lock_that_is_new_in_any_part_is_refused_and_the_transaction_goes_on() {
-    let ((database, lock), new) = (shop(), fresh("unheld"));
+fn a_lock_with_any_name_not_yet_held_is_refused_and_the_transaction_continues() {
+    let ((database, lock), new) = (sales_table_and_lock(), fresh("unheld"));
     let others = [
         NamedLock::new(&new).unwrap(),
         NamedLock::all_of([lock.names()[0].to_string(), new.clone()]).unwrap(),
@@ -116,13 +116,13 @@ fn a_lock_that_is_new_in_any_part_is_refused_and_the_transaction_goes_on() {
         SharedLock::new(&*new).unwrap().exclusive(),
     ];
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
-        sell(conn, 1)?;
+        insert_sale(conn, 1)?;
         for other in others {
-            let refused = other.reentrant().run(conn, |conn| sell(conn, 2));
+            let refused = other.reentrant().run(conn, |conn| insert_sale(conn, 2));
             assert!(matches!(refused, Err(NamedLockError::OpenTransaction { depth: 1, .. })), "{refused:?}");
         }
         assert_free(&new);
-        sell(conn, 3)
+        insert_sale(conn, 3)
     });
     outcome.unwrap();
     assert_eq!(committed(&database), [1, 3]);

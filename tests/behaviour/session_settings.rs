@@ -13,7 +13,7 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-const LIMIT: Duration = Duration::from_millis(100);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn set(conn: &mut DbConnection, variable: &str) {
     conn.batch_execute(&format!("SET SESSION {variable}")).unwrap_or_else(|error| panic!("{variable}: {error}"));
@@ -22,25 +22,25 @@ fn set(conn: &mut DbConnection, variable: &str) {
 /// On a session of its own, which lives and works afterwards.
 fn with_variable(variable: &str, section: impl FnOnce(&mut DbConnection)) {
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     set(&mut conn, variable);
     section(&mut conn);
-    assert!(is_alive(own), "{variable}");
+    assert!(is_alive(own_id), "{variable}");
     conn.batch_execute("DO 0").unwrap_or_else(|error| panic!("{variable}: {error}"));
 }
 
 #[test]
-fn a_session_that_selects_no_rows_by_default_has_sections_of_every_kind() {
+fn sections_work_with_sql_select_limit_zero() {
     let (name, other) = (fresh("no_rows"), fresh("no_rows_too"));
     with_variable("sql_select_limit = 0", |conn| {
         let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
-        let both = NamedLock::all_of([&*name, &*other]).unwrap().timeout(LIMIT);
-        for lock in [lock.clone(), lock.clone().timeout(LIMIT), lock.idle_limit(SOON).reentrant(), both] {
+        let both = NamedLock::all_of([&*name, &*other]).unwrap().timeout(SHORT_TIMEOUT);
+        for lock in [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.idle_limit(SOON).reentrant(), both] {
             let outcome: Outcome<_> = lock.run(conn, |conn| conn.still_holds(&*name));
             assert!(matches!(outcome, Ok(true)), "{lock:?}: {outcome:?}");
         }
         let elsewhere = hold_elsewhere(&name);
-        match conn.with_named_lock(&*name, LIMIT, |_| Outcome::Ok(())) {
+        match conn.with_named_lock(&*name, SHORT_TIMEOUT, |_| Outcome::Ok(())) {
             Err(NamedLockError::Timeout { holder: Some(holder), .. }) => assert_eq!(holder.connection_id, elsewhere.id),
             other => panic!("{other:?}"),
         }
@@ -48,7 +48,7 @@ fn a_session_that_selects_no_rows_by_default_has_sections_of_every_kind() {
 }
 
 #[test]
-fn work_that_lets_its_session_select_no_rows_is_still_seen_to_be_alone() {
+fn a_section_succeeds_if_the_closure_sets_sql_select_limit_to_zero() {
     let name = fresh("no_rows_set");
     let mut conn = connect();
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
@@ -66,19 +66,21 @@ const PSEUDO_ID: &str = "pseudo_thread_id = 4000000000";
 fn a_session_with_a_pseudo_thread_id_is_refused_and_nothing_is_held() {
     let name = fresh("pseudo");
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     set(&mut conn, PSEUDO_ID);
     let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
-    for lock in [lock.clone(), lock.clone().timeout(LIMIT), lock.clone().reentrant(), lock.clone().idle_limit(SOON)] {
+    for lock in
+        [lock.clone(), lock.clone().timeout(SHORT_TIMEOUT), lock.clone().reentrant(), lock.clone().idle_limit(SOON)]
+    {
         match lock.run(&mut conn, |_| -> Outcome<()> { unreachable!("refused") }) {
             Err(NamedLockError::PseudoThreadId { connection_id, pseudo_thread_id, .. }) => {
-                assert_eq!((connection_id.get(), pseudo_thread_id.get()), (own, 4_000_000_000), "{lock:?}");
+                assert_eq!((connection_id.get(), pseudo_thread_id.get()), (own_id, 4_000_000_000), "{lock:?}");
             }
             other => panic!("{lock:?}: {other:?}"),
         }
         assert_free(&name);
     }
-    conn.batch_execute(&format!("SET SESSION pseudo_thread_id = {own}")).unwrap();
+    conn.batch_execute(&format!("SET SESSION pseudo_thread_id = {own_id}")).unwrap();
     lock.run(&mut conn, |_| Outcome::Ok(())).unwrap();
 }
 
@@ -86,28 +88,28 @@ fn a_session_with_a_pseudo_thread_id_is_refused_and_nothing_is_held() {
 fn a_section_that_is_refused_for_its_pseudo_thread_id_leaves_the_outer_lock_alone() {
     let name = fresh("pseudo_outer");
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outer: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
         set(conn, PSEUDO_ID);
         for lock in [NamedLock::new(&*name)?, NamedLock::new(&*name)?.reentrant()] {
             let inner = lock.run(conn, |_| -> Outcome<()> { unreachable!("refused") });
             assert!(matches!(inner, Err(NamedLockError::PseudoThreadId { .. })), "{lock:?}: {inner:?}");
-            assert_eq!(holder(&name), Some(own), "{lock:?}");
+            assert_eq!(holder(&name), Some(own_id), "{lock:?}");
         }
         assert!(conn.still_holds(&*name)?);
         Ok(())
     });
     outer.unwrap();
-    assert!(is_alive(own));
+    assert!(is_alive(own_id));
     assert_free(&name);
 }
 
 #[test]
-fn work_that_sets_a_pseudo_thread_id_ends_ok_also_if_it_took_the_lock_once_more() {
+fn a_closure_that_sets_a_pseudo_thread_id_succeeds_even_if_it_acquires_the_lock_again() {
     for takes_again in [false, true] {
         let name = fresh("pseudo_set");
         let mut conn = connect();
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
             set(conn, PSEUDO_ID);
             if takes_again {
@@ -119,42 +121,42 @@ fn work_that_sets_a_pseudo_thread_id_ends_ok_also_if_it_took_the_lock_once_more(
         });
         assert!(outcome.is_ok(), "taken again: {takes_again}: {outcome:?}");
         assert_free(&name);
-        assert!(is_alive(own), "taken again: {takes_again}");
+        assert!(is_alive(own_id), "taken again: {takes_again}");
     }
 }
 
 #[test]
-fn a_pseudo_thread_id_that_is_another_sessions_number_harms_no_session() {
+fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
     let name = fresh("pseudo_other");
     let (mut conn, mut other) = (connect(), connect());
-    let (own, others) = (id(&mut conn), id(&mut other));
+    let (own_id, other_id) = (id(&mut conn), id(&mut other));
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
-        set(conn, &format!("pseudo_thread_id = {others}"));
+        set(conn, &format!("pseudo_thread_id = {other_id}"));
         begin(conn)?;
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
     assert_free(&name);
-    assert!(is_alive(own) && is_alive(others));
+    assert!(is_alive(own_id) && is_alive(other_id));
 }
 
 /// `KILL CONNECTION_ID()` would kill the other one.
 #[test]
-fn a_session_that_must_be_killed_is_killed_itself_whatever_its_pseudo_thread_id() {
+fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_id() {
     let name = fresh("pseudo_killed");
     let proxy = InterruptingProxy::to(server().tcp_url());
     let (mut conn, mut other) = (DbConnection::establish(proxy.url()).unwrap(), connect());
-    let (own, others) = (id(&mut conn), id(&mut other));
+    let (own_id, other_id) = (id(&mut conn), id(&mut other));
     let outcome: Outcome<_> = conn.with_named_lock(&*name, SOON, |conn| {
         begin(conn)?;
-        set(conn, &format!("pseudo_thread_id = {others}"));
+        set(conn, &format!("pseudo_thread_id = {other_id}"));
         proxy.interrupt(u32::MAX, "ROLLBACK");
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     assert_free_soon(&name);
-    wait_until("the session to be gone", || !is_alive(own));
-    assert!(is_alive(others));
+    wait_until("the session to be gone", || !is_alive(own_id));
+    assert!(is_alive(other_id));
     let text = conn.batch_execute("DO 0").unwrap_err().to_string();
     assert!(text.contains("gone away") || text.contains("ost connection"), "{text}");
 }
@@ -163,14 +165,14 @@ fn a_session_that_must_be_killed_is_killed_itself_whatever_its_pseudo_thread_id(
 fn an_idle_limit_ends_with_its_section_whatever_the_pseudo_thread_id() {
     let name = fresh("pseudo_limited");
     let (mut conn, mut other) = (connect(), connect());
-    let (own, others) = (id(&mut conn), id(&mut other));
+    let (own_id, other_id) = (id(&mut conn), id(&mut other));
     let limited = NamedLock::new(&*name).unwrap().timeout(SOON).reentrant().idle_limit(SOON);
     let timeout = "SELECT CAST(@@wait_timeout AS SIGNED) AS number";
     let before = number(&mut conn, timeout);
     let outcome: Outcome<_> = limited.run(&mut conn, |conn| {
         set(conn, "wait_timeout = 77");
         limited.run(conn, |conn| {
-            set(conn, &format!("pseudo_thread_id = {others}"));
+            set(conn, &format!("pseudo_thread_id = {other_id}"));
             Outcome::Ok(())
         })?;
         assert_eq!(number(conn, timeout), Some(77), "of the inner section");
@@ -179,11 +181,11 @@ fn an_idle_limit_ends_with_its_section_whatever_the_pseudo_thread_id() {
     outcome.unwrap();
     assert_eq!(number(&mut conn, timeout), before);
     assert_free(&name);
-    assert!(is_alive(own) && is_alive(others));
+    assert!(is_alive(own_id) && is_alive(other_id));
 }
 
 #[test]
-fn a_wait_is_a_timeout_also_in_a_session_that_keeps_no_errors() {
+fn a_timeout_is_reported_with_max_error_count_zero() {
     let name = fresh("no_errors");
     let _elsewhere = hold_elsewhere(&name);
     with_variable("max_error_count = 0", |conn| {
@@ -200,7 +202,7 @@ fn a_wait_is_a_timeout_also_in_a_session_that_keeps_no_errors() {
 /// MariaDB's error says what it is by its SQLSTATE, too. MySQL's (3058) has a number only, which such a session does
 /// not tell, so that there it is `Interrupted`. Both are transient, and the lock is free.
 #[test]
-fn a_deadlock_is_reported_also_in_a_session_that_keeps_no_errors() {
+fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
     let (a, b, both_hold) = (fresh("no_errors_a"), fresh("no_errors_b"), Barrier::new(2));
     let (mut one, mut other) = (connect(), connect());
     for conn in [&mut one, &mut other] {
@@ -235,11 +237,11 @@ fn a_deadlock_is_reported_also_in_a_session_that_keeps_no_errors() {
 
 /// Long enough for the statements that are not to be cut short, also on a busy machine.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(1);
-const LIMIT_STATEMENTS: &str = "max_execution_time = 1000";
+const STATEMENT_LIMIT_SETTING: &str = "max_execution_time = 1000";
 
 /// MariaDB has no such limit; its `max_statement_time` ends the wait: see `interrupted`.
 #[test]
-fn a_limit_of_select_statements_does_not_shorten_a_wait_of_any_kind() {
+fn max_execution_time_does_not_shorten_any_wait() {
     if !is_mysql() {
         return skip("MySQL");
     }
@@ -247,7 +249,7 @@ fn a_limit_of_select_statements_does_not_shorten_a_wait_of_any_kind() {
     for timeout in [Duration::from_millis(2300), Duration::from_secs(2)] {
         let lock = lock("limited").timeout(timeout);
         let _elsewhere = hold_elsewhere(lock.names()[0].as_str());
-        with_variable(LIMIT_STATEMENTS, |conn| {
+        with_variable(STATEMENT_LIMIT_SETTING, |conn| {
             let outcome: Outcome<()> = lock.run(conn, |_| unreachable!("it is held elsewhere"));
             match outcome {
                 Err(NamedLockError::Timeout { waited, .. }) => assert!(waited >= timeout, "{waited:?} of {timeout:?}"),
@@ -256,15 +258,15 @@ fn a_limit_of_select_statements_does_not_shorten_a_wait_of_any_kind() {
         });
     }
     for lock in [lock("limited_patient").timeout(SOON), lock("limited_forever").wait_forever()] {
-        is_granted_long_after_the_limit(&lock);
+        assert_granted_long_after_the_limit(&lock);
     }
 }
 
-fn is_granted_long_after_the_limit(lock: &NamedLock) {
+fn assert_granted_long_after_the_limit(lock: &NamedLock) {
     let name = lock.names()[0].as_str();
     let elsewhere = hold_elsewhere(name);
-    with_variable(LIMIT_STATEMENTS, |conn| {
-        let own = id(conn);
+    with_variable(STATEMENT_LIMIT_SETTING, |conn| {
+        let own_id = id(conn);
         let (done, end) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -272,7 +274,7 @@ fn is_granted_long_after_the_limit(lock: &NamedLock) {
                 let outcome: Outcome<_> = lock.run(conn, |_| Ok(start.elapsed()));
                 done.send(outcome).unwrap();
             });
-            wait_until_waiting(own);
+            wait_until_waiting(own_id);
             thread::sleep(2 * STATEMENT_LIMIT);
             assert!(end.try_recv().is_err(), "{lock:?}: the wait was cut short");
             drop(elsewhere);

@@ -12,32 +12,32 @@ use testkit::{backend::DbConnection, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-fn three() -> [String; 3] {
+fn three_names() -> [String; 3] {
     let name = fresh("all");
     ["a", "b", "c"].map(|letter| format!("{letter}_{name}"))
 }
 
 #[test]
-fn all_of_one_name_is_the_lock_of_that_name() {
+fn all_of_a_single_name_equals_new() {
     assert_eq!(NamedLock::all_of(["a", "a"]).unwrap(), NamedLock::new("a").unwrap());
 }
 
 #[test]
-fn all_are_held_during_the_work_and_free_after() {
-    let (pool, names) = (pool_of_one(), three());
+fn all_locks_are_held_in_the_closure_and_free_afterwards() {
+    let (pool, names) = (pool_of_one(), three_names());
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<_> =
         NamedLock::all_of(&names).unwrap().run(&mut conn, |_| Ok(names.each_ref().map(|name| holder(name))));
-    assert_eq!(outcome.unwrap(), [Some(own); 3]);
+    assert_eq!(outcome.unwrap(), [Some(own_id); 3]);
     names.iter().for_each(|name| assert_free(name));
     drop(conn);
     assert_healthy(&pool, &names[0]);
 }
 
 #[test]
-fn they_are_taken_in_one_order_whatever_the_order_given_and_each_once() {
-    let [a, b, c] = three();
+fn all_of_sorts_and_deduplicates_the_names() {
+    let [a, b, c] = three_names();
     let lock = NamedLock::all_of([&c, &a, &b, &a, &c]).unwrap();
     assert_eq!(lock.names().iter().map(LockName::as_str).collect::<Vec<_>>(), [&a, &b, &c]);
     assert_eq!(lock, NamedLock::all_of([a, b, c]).unwrap());
@@ -45,7 +45,7 @@ fn they_are_taken_in_one_order_whatever_the_order_given_and_each_once() {
 
 proptest! {
     #[test]
-    fn any_two_sections_take_the_names_that_they_share_in_the_same_order(
+    fn any_two_sections_order_their_shared_names_alike(
         one in prop::collection::vec("[a-cA-C]{1,2}", 1..6),
         other in prop::collection::vec("[a-cA-C]{1,2}", 1..6),
     ) {
@@ -59,13 +59,13 @@ proptest! {
 }
 
 #[test]
-fn names_that_differ_only_in_letter_case_are_refused_since_mysql_takes_them_for_one() {
+fn names_that_differ_only_in_letter_case_are_refused() {
     let refused = NamedLock::all_of(["stock", "Stock"]);
     assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..)))), "{refused:?}");
 }
 
 #[test]
-fn names_in_different_case_are_taken_at_the_same_place() {
+fn the_locking_order_ignores_letter_case() {
     let lower = NamedLock::all_of(["b", "a"]).unwrap();
     let upper = NamedLock::all_of(["B", "A"]).unwrap();
     let mixed = NamedLock::all_of(["B", "a"]).unwrap();
@@ -77,7 +77,7 @@ fn names_in_different_case_are_taken_at_the_same_place() {
 
 /// Else two sections could take "the same" lock at different places, and deadlock.
 #[test]
-fn names_that_mysql_takes_for_one_are_ordered_as_one() {
+fn non_ascii_names_that_differ_only_in_letter_case_are_refused() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İX", "ix"), ("ÄÖÜ", "äöü")] {
         let refused = NamedLock::all_of([one, other]);
         assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::DifferOnlyInCase(..)))), "{refused:?}");
@@ -85,14 +85,14 @@ fn names_that_mysql_takes_for_one_are_ordered_as_one() {
 }
 
 #[test]
-fn no_names_are_refused() {
+fn an_empty_list_of_names_is_refused() {
     let refused = NamedLock::all_of(Vec::<String>::new());
     assert!(matches!(refused, Err(NamedLockError::InvalidName(InvalidName::NoNames))), "{refused:?}");
 }
 
 #[test]
 fn a_partial_acquire_is_undone_and_the_error_names_the_lock_that_was_busy() {
-    let (pool, names) = (pool_of_one(), three());
+    let (pool, names) = (pool_of_one(), three_names());
     let elsewhere = hold_elsewhere(&names[2]);
     let mut conn = pool.get().unwrap();
     let lock = NamedLock::all_of(&names).unwrap().no_wait();
@@ -111,18 +111,18 @@ fn a_partial_acquire_is_undone_and_the_error_names_the_lock_that_was_busy() {
 }
 
 #[test]
-fn one_deadline_holds_for_all() {
-    let names = three();
+fn all_locks_share_one_deadline() {
+    let names = three_names();
     let mut first = hold_elsewhere(&names[0]);
     let _last = hold_elsewhere(&names[2]);
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     // Long enough that a busy machine does not take as long for what comes after the first wait.
     let timeout = Duration::from_secs(8);
     let lock = NamedLock::all_of(&names).unwrap().timeout(timeout);
     let (waited, for_the_last) = thread::scope(|scope| {
         let outcome = scope.spawn(|| lock.section(&mut conn, |_| unreachable!("the last is held elsewhere")));
-        wait_until_waiting(own);
+        wait_until_waiting(own_id);
         thread::sleep(timeout * 3 / 4);
         let released = Instant::now();
         assert_eq!(release_lock(&mut first.conn, &names[0]), Some(1));
@@ -136,8 +136,8 @@ fn one_deadline_holds_for_all() {
 }
 
 #[test]
-fn a_lock_that_an_outer_section_holds_is_refused_and_the_others_are_undone() {
-    let (mut conn, names) = (connect(), three());
+fn a_lock_that_an_outer_section_holds_is_refused_and_the_others_are_released() {
+    let (mut conn, names) = (connect(), three_names());
     let outer: Outcome<_> = NamedLock::new(&names[1]).unwrap().run(&mut conn, |conn| {
         let inner: Outcome<()> = NamedLock::all_of(&names).unwrap().run(conn, |_| unreachable!("refused"));
         assert!(
@@ -152,15 +152,15 @@ fn a_lock_that_an_outer_section_holds_is_refused_and_the_others_are_undone() {
 }
 
 #[test]
-fn a_re_entrant_section_over_several_adds_those_that_are_missing_and_frees_only_those() {
-    let (mut conn, names) = (connect(), three());
+fn a_re_entrant_section_acquires_and_releases_only_the_missing_locks() {
+    let (mut conn, names) = (connect(), three_names());
     let outer: Outcome<_> = NamedLock::new(&names[1]).unwrap().run(&mut conn, |conn| {
-        let own = Some(id(conn));
+        let own_id = Some(id(conn));
         let inner: Outcome<_> =
             NamedLock::all_of(&names).unwrap().reentrant().run(conn, |_| Ok(names.each_ref().map(|name| holder(name))));
-        assert_eq!(inner.unwrap(), [own; 3]);
+        assert_eq!(inner.unwrap(), [own_id; 3]);
         assert_free(&names[0]);
-        assert_eq!(holder(&names[1]), own);
+        assert_eq!(holder(&names[1]), own_id);
         assert_free(&names[2]);
         Ok(())
     });
@@ -170,7 +170,7 @@ fn a_re_entrant_section_over_several_adds_those_that_are_missing_and_frees_only_
 
 #[test]
 fn sections_over_the_same_locks_in_any_order_never_deadlock() {
-    let [a, b, c] = three();
+    let [a, b, c] = three_names();
     let orders = [[&a, &b, &c], [&c, &b, &a], [&b, &c, &a], [&c, &a, &b]];
     thread::scope(|scope| {
         for order in orders {
@@ -188,13 +188,13 @@ fn sections_over_the_same_locks_in_any_order_never_deadlock() {
 }
 
 #[test]
-fn a_session_killed_during_the_work_loses_them_all() {
-    let (pool, names) = (pool_of_one(), three());
+fn a_session_killed_in_the_closure_loses_all_locks() {
+    let (pool, names) = (pool_of_one(), three_names());
     let mut conn = pool.get().unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let outcome: Outcome<()> = NamedLock::all_of(&names).unwrap().run(&mut conn, |_| {
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");

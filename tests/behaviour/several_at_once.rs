@@ -29,7 +29,7 @@ fn lock(names: &[String]) -> NamedLock {
 }
 
 /// Of the places of twelve locks, which take two statements: the first and last of each, and one between.
-const PLACES: [usize; 5] = [0, 4, 9, 10, 11];
+const POSITIONS: [usize; 5] = [0, 4, 9, 10, 11];
 
 /// How many of them fulfil the condition, as an observer sees it.
 fn count(observer: &mut DbConnection, names: &[String], condition: &str) -> usize {
@@ -41,8 +41,8 @@ fn count(observer: &mut DbConnection, names: &[String], condition: &str) -> usiz
     number(observer, &query).and_then(|count| usize::try_from(count).ok()).expect("a count")
 }
 
-fn all_held_by(own: u64, names: &[String]) -> bool {
-    count(&mut connect(), names, &format!("IS_USED_LOCK(name) <=> {own}")) == names.len()
+fn all_held_by(own_id: u64, names: &[String]) -> bool {
+    count(&mut connect(), names, &format!("IS_USED_LOCK(name) <=> {own_id}")) == names.len()
 }
 
 #[track_caller]
@@ -51,10 +51,10 @@ fn assert_all_free(names: &[String]) {
 }
 
 #[test]
-fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
+fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() {
     for (count, round_trips) in [(1, 2), (2, 2), (3, 2), (9, 2), (10, 2), (11, 4), (12, 4), (20, 4), (100, 20)] {
         let (mut conn, names) = (connect(), names(count));
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let section = |conn: &mut DbConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
         // One that is left over has one statement if a whole number of seconds remains, and another if not.
         for timeout in [SOON, SOON + Duration::from_millis(500)] {
@@ -62,7 +62,7 @@ fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
         }
         section(&mut conn);
         assert_eq!(round_trips_of(&mut conn, section), (round_trips, 0), "{count}");
-        let outcome: Outcome<_> = lock(&names).run(&mut conn, |_| Ok(all_held_by(own, &names)));
+        let outcome: Outcome<_> = lock(&names).run(&mut conn, |_| Ok(all_held_by(own_id, &names)));
         assert!(outcome.unwrap(), "{count}");
         assert_all_free(&names);
     }
@@ -79,43 +79,43 @@ fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
 }
 
 #[test]
-fn one_that_is_busy_is_waited_for_and_those_behind_it_are_not_held_in_the_time() {
+fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
     // Its own wait, and what is free before it and behind it, in tens; one that is left over waits by itself.
-    for (busy, expected) in std::iter::zip(PLACES, [4, 3, 3, 4, 3]) {
+    for (busy, expected) in std::iter::zip(POSITIONS, [4, 3, 3, 4, 3]) {
         let names = names(12);
         let mut elsewhere = hold_elsewhere(&names[busy]);
         let mut conn = connect();
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {
-                let counting = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
+                let baseline = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
                 // A whole number of seconds remains only if the first response takes almost a second.
                 let lock = lock(&names).timeout(SOON + Duration::from_millis(999));
                 let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(statement_counts(conn).0));
-                outcome.unwrap() - counting[1] - (counting[1] - counting[0])
+                outcome.unwrap() - baseline[1] - (baseline[1] - baseline[0])
             });
-            wait_until_waiting(own);
-            assert!(all_held_by(own, &names[..busy]), "{busy}: those before it");
+            wait_until_waiting(own_id);
+            assert!(all_held_by(own_id, &names[..busy]), "{busy}: those before it");
             assert_all_free(&names[busy + 1..]);
             assert_eq!(release_lock(&mut elsewhere.conn, &names[busy]), Some(1));
             section.join().unwrap()
         });
         // MySQL waits for a part of a second in a second statement.
-        let asks_twice = i64::from(is_mysql());
-        assert_eq!(statements - asks_twice, expected, "{busy}");
+        let extra_statement = i64::from(is_mysql());
+        assert_eq!(statements - extra_statement, expected, "{busy}");
         assert_all_free(&names);
     }
 }
 
 #[test]
-fn one_that_is_busy_to_the_end_is_named_and_the_others_are_undone() {
+fn a_timeout_names_the_busy_lock_and_releases_the_others() {
     for (busy, timeout) in
-        PLACES.iter().flat_map(|busy| [0, 1, 1000].map(|millis| (*busy, Duration::from_millis(millis))))
+        POSITIONS.iter().flat_map(|busy| [0, 1, 1000].map(|millis| (*busy, Duration::from_millis(millis))))
     {
         let names = names(12);
         let elsewhere = hold_elsewhere(&names[busy]);
         let mut conn = connect();
-        let (own, start) = (id(&mut conn), Instant::now());
+        let (own_id, start) = (id(&mut conn), Instant::now());
         match lock(&names).timeout(timeout).run(&mut conn, |_| -> Outcome<()> { unreachable!("one is busy") }) {
             Err(NamedLockError::Timeout { name, holder: Some(holder), waited, .. }) => {
                 assert_eq!((name.as_str(), holder.connection_id.get()), (&*names[busy], elsewhere.id));
@@ -125,13 +125,13 @@ fn one_that_is_busy_to_the_end_is_named_and_the_others_are_undone() {
         }
         assert_all_free(&names[..busy]);
         assert_all_free(&names[busy + 1..]);
-        assert!(is_alive(own));
+        assert!(is_alive(own_id));
     }
 }
 
 #[test]
-fn one_that_the_session_holds_already_is_refused_not_counted_up_and_the_others_are_undone() {
-    for held in PLACES {
+fn an_already_held_lock_is_refused_and_stays_held_once_and_the_others_are_released() {
+    for held in POSITIONS {
         let (mut conn, names) = (connect(), names(12));
         assert_eq!(get_lock(&mut conn, &names[held], 0), Some(1));
         match lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("refused") }) {
@@ -147,14 +147,14 @@ fn one_that_the_session_holds_already_is_refused_not_counted_up_and_the_others_a
 }
 
 #[test]
-fn a_re_entrant_section_acquires_those_that_are_missing_and_releases_only_those() {
-    for held in PLACES {
+fn a_re_entrant_section_acquires_and_releases_only_the_missing_locks() {
+    for held in POSITIONS {
         let (mut conn, names) = (connect(), names(12));
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outer: Outcome<()> = NamedLock::new(&names[held]).unwrap().run(&mut conn, |conn| {
-            let inner = lock(&names).reentrant().run(conn, |_| Outcome::Ok(all_held_by(own, &names)));
+            let inner = lock(&names).reentrant().run(conn, |_| Outcome::Ok(all_held_by(own_id, &names)));
             assert!(inner?, "{held}");
-            assert_eq!(holder(&names[held]), Some(own));
+            assert_eq!(holder(&names[held]), Some(own_id));
             assert_all_free(&names[..held]);
             assert_all_free(&names[held + 1..]);
             Ok(())
@@ -165,28 +165,28 @@ fn a_re_entrant_section_acquires_those_that_are_missing_and_releases_only_those(
 }
 
 #[test]
-fn of_many_locks_the_one_that_the_work_gave_up_is_named() {
-    for lost in PLACES {
+fn lost_names_the_lock_that_the_closure_released() {
+    for lost in POSITIONS {
         let (mut conn, names) = (connect(), names(12));
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outcome: Outcome<()> = lock(&names).run(&mut conn, |conn| {
             assert_eq!(release_lock(conn, &names[lost]), Some(1));
             Ok(())
         });
         match outcome {
             Err(NamedLockError::Lost { name, connection_id, source: None, .. }) => {
-                assert_eq!((name.as_str(), connection_id.get()), (&*names[lost], own));
+                assert_eq!((name.as_str(), connection_id.get()), (&*names[lost], own_id));
             }
             other => panic!("{lost}: {other:?}"),
         }
         assert_all_free(&names);
-        assert!(is_alive(own));
+        assert!(is_alive(own_id));
     }
 }
 
 /// Not even if another session has it by then.
 #[test]
-fn of_many_locks_one_that_another_session_has_by_then_is_lost_and_left_to_it() {
+fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
     let (mut conn, mut other, names) = (connect(), connect(), names(12));
     let outcome: Outcome<()> = lock(&names).run(&mut conn, |conn| {
         assert_eq!(release_lock(conn, &names[4]), Some(1));
@@ -198,11 +198,11 @@ fn of_many_locks_one_that_another_session_has_by_then_is_lost_and_left_to_it() {
 }
 
 #[test]
-fn of_many_locks_those_that_the_work_took_once_more_are_free_afterwards_too() {
+fn locks_that_the_closure_acquired_again_are_fully_released() {
     let (mut conn, names) = (connect(), names(12));
     let outcome: Outcome<()> = lock(&names).run(&mut conn, |conn| {
-        for place in PLACES {
-            assert_eq!((get_lock(conn, &names[place], 0), get_lock(conn, &names[place], 0)), (Some(1), Some(1)));
+        for position in POSITIONS {
+            assert_eq!((get_lock(conn, &names[position], 0), get_lock(conn, &names[position], 0)), (Some(1), Some(1)));
         }
         Ok(())
     });
@@ -211,15 +211,15 @@ fn of_many_locks_those_that_the_work_took_once_more_are_free_afterwards_too() {
 }
 
 #[test]
-fn many_locks_of_a_session_with_a_pseudo_thread_id_are_refused_and_none_is_held() {
+fn a_session_with_a_pseudo_thread_id_is_refused_and_gains_no_lock() {
     for held in [None, Some(0), Some(4), Some(11)] {
         let (mut conn, names) = (connect(), names(12));
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         held.into_iter().for_each(|held| assert_eq!(get_lock(&mut conn, &names[held], 0), Some(1)));
         conn.batch_execute("SET SESSION pseudo_thread_id = 4000000000").unwrap();
         let refused = lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("refused") });
         assert!(matches!(refused, Err(NamedLockError::PseudoThreadId { .. })), "{held:?}: {refused:?}");
-        let still_held: Vec<_> = (0..12).filter(|place| holder(&names[*place]) == Some(own)).collect();
+        let still_held: Vec<_> = (0..12).filter(|position| holder(&names[*position]) == Some(own_id)).collect();
         assert_eq!(still_held, Vec::from_iter(held));
         held.into_iter().for_each(|held| assert_eq!(release_lock(&mut conn, &names[held]), Some(1)));
         assert_all_free(&names);
@@ -227,7 +227,7 @@ fn many_locks_of_a_session_with_a_pseudo_thread_id_are_refused_and_none_is_held(
 }
 
 #[test]
-fn many_locks_are_released_also_if_the_work_sets_a_pseudo_thread_id() {
+fn all_locks_are_released_even_if_the_closure_sets_a_pseudo_thread_id() {
     let (mut conn, names) = (connect(), names(12));
     let outcome: Outcome<()> = lock(&names).run(&mut conn, |conn| {
         conn.batch_execute("SET SESSION pseudo_thread_id = 4000000000")?;
@@ -239,17 +239,17 @@ fn many_locks_are_released_also_if_the_work_sets_a_pseudo_thread_id() {
 }
 
 #[test]
-fn a_wait_for_one_of_many_that_is_interrupted_undoes_those_before_it_and_leaves_the_session() {
-    for busy in PLACES {
+fn an_interrupted_wait_releases_the_earlier_locks_and_keeps_the_session() {
+    for busy in POSITIONS {
         let names = names(12);
         let elsewhere = hold_elsewhere(&names[busy]);
         let mut conn = connect();
-        let own = id(&mut conn);
+        let own_id = id(&mut conn);
         let outcome = thread::scope(|scope| {
             let section =
                 scope.spawn(|| lock(&names).run(&mut conn, |_| -> Outcome<()> { unreachable!("interrupted") }));
-            wait_until_waiting(own);
-            kill_query(own);
+            wait_until_waiting(own_id);
+            kill_query(own_id);
             section.join().unwrap()
         });
         match outcome {
@@ -258,16 +258,16 @@ fn a_wait_for_one_of_many_that_is_interrupted_undoes_those_before_it_and_leaves_
         }
         drop(elsewhere);
         names.iter().for_each(|name| assert_free_soon(name));
-        assert!(is_alive(own));
+        assert!(is_alive(own_id));
     }
 }
 
 /// Real ones, at any moment. Whatever the section returns, no lock stays, and `Ok` was alone.
 #[test]
-fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
+fn repeated_kill_query_leaves_no_lock_held() {
     let names = names(12);
     let (mut conn, mut observer) = (connect(), connect());
-    let (session, dry) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
+    let (session, stop) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
     let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
     // On a busy machine, `KILL QUERY` may never hit a short statement. So the first section has to wait for this
     // holder, with half of its locks acquired, until it is interrupted.
@@ -275,19 +275,19 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut killer = connect();
-            while !dry.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 let _ = killer.batch_execute(&format!("KILL QUERY {}", session.load(Ordering::Relaxed)));
                 thread::sleep(Duration::from_micros(fastrand::u64(..300)));
             }
         });
         // Also if an assertion fails.
-        let _dry = guard((), |()| dry.store(true, Ordering::Relaxed));
+        let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(3) || (ok == 0 && start.elapsed() < PATIENCE) {
-            let own = session.load(Ordering::Relaxed);
+            let own_id = session.load(Ordering::Relaxed);
             let mut held = 0;
             let outcome: Outcome<()> = lock(&names).timeout(PATIENCE).run(&mut conn, |_| {
-                held = count(&mut observer, &names, &format!("IS_USED_LOCK(name) <=> {own}"));
+                held = count(&mut observer, &names, &format!("IS_USED_LOCK(name) <=> {own_id}"));
                 Ok(())
             });
             drop(first_holder.take());
@@ -302,7 +302,7 @@ fn under_a_rain_of_kill_query_none_of_many_locks_stays_held() {
             }
             let all_free = || count(&mut observer, &names, "IS_FREE_LOCK(name)") == names.len();
             wait_until("all locks to be free", all_free);
-            if !is_alive(own) {
+            if !is_alive(own_id) {
                 conn = connect();
                 session.store(id(&mut conn), Ordering::Relaxed);
             }

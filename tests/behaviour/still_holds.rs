@@ -10,7 +10,7 @@ use testkit::{hooks::before_each_statement, round_trips::round_trips_of, world::
 type Outcome<T> = Result<T, NamedLockError>;
 
 #[test]
-fn a_session_holds_the_lock_of_its_section_and_no_other() {
+fn still_holds_is_true_only_for_the_lock_of_a_running_section() {
     let (mut conn, name, other) = (connect(), fresh("holds"), fresh("holds_other"));
     let _elsewhere = hold_elsewhere(&other);
     let inside: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
@@ -22,7 +22,7 @@ fn a_session_holds_the_lock_of_its_section_and_no_other() {
 }
 
 #[test]
-fn a_lock_that_was_released_by_hand_is_held_no_more() {
+fn still_holds_is_false_after_a_release_by_raw_sql() {
     let (mut conn, name) = (connect(), fresh("holds_released"));
     let section = NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
         release_lock(conn, &name);
@@ -34,12 +34,12 @@ fn a_lock_that_was_released_by_hand_is_held_no_more() {
 }
 
 #[test]
-fn a_killed_session_gets_no_response() {
+fn still_holds_returns_an_error_on_a_killed_session() {
     let (mut conn, name) = (connect(), fresh("holds_killed"));
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let section = NamedLock::new(&*name).unwrap().section(&mut conn, |conn| {
-        kill(own);
-        wait_until("the killed session to be gone", || !is_alive(own));
+        kill(own_id);
+        wait_until("the killed session to be gone", || !is_alive(own_id));
         conn.still_holds(&*name)
     });
     let section = section.unwrap();
@@ -48,23 +48,23 @@ fn a_killed_session_gets_no_response() {
 }
 
 #[test]
-fn a_name_that_is_not_valid_is_refused_without_a_query() {
+fn an_invalid_name_is_refused_without_a_query() {
     let mut conn = connect();
-    let own = id(&mut conn);
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+    let own_id = id(&mut conn);
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
     assert!(matches!(conn.still_holds(""), Err(NamedLockError::InvalidName(_))));
 }
 
 #[test]
-fn asking_is_one_round_trip_on_a_warm_connection() {
+fn still_holds_takes_one_round_trip_on_a_warm_connection() {
     let (mut conn, name) = (connect(), LockName::new(fresh("holds_cost")).unwrap());
     conn.still_holds(&name).unwrap();
     assert_eq!(round_trips_of(&mut conn, |conn| assert!(!conn.still_holds(&name).unwrap())), (1, 0));
 }
 
 #[test]
-fn a_guard_asks_for_several_locks_in_one_round_trip() {
+fn a_guard_checks_several_locks_with_one_statement() {
     let mut guard = NamedLock::all_of(["a", "b", "c"].map(fresh)).unwrap().acquire(connect()).unwrap();
     let (sent, statements) = mpsc::channel();
     guard.set_instrumentation(before_each_statement(move |_| sent.send(()).unwrap()));

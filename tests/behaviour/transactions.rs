@@ -12,7 +12,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::world::*;
 
-fn counter() -> (String, String) {
+fn create_counter_table() -> (String, String) {
     let table = fresh("counter");
     let mut conn = connect();
     sql_query(format!("CREATE TABLE {table} (n INT NOT NULL) ENGINE = InnoDB")).execute(&mut conn).unwrap();
@@ -22,16 +22,16 @@ fn counter() -> (String, String) {
 
 #[test]
 fn the_snapshot_is_taken_after_the_lock_and_sees_what_the_last_holder_wrote() {
-    let ((query, table), name) = (counter(), fresh("snapshot"));
+    let ((query, table), name) = (create_counter_table(), fresh("snapshot"));
     let mut elsewhere = hold_elsewhere(&name);
     let mut conn = connect();
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").unwrap();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     let seen = thread::scope(|scope| {
         let section = scope.spawn(|| {
             conn.with_named_lock_transaction(&name, SOON, |conn| Ok::<_, NamedLockError>(number(conn, &query)))
         });
-        wait_until_waiting(own);
+        wait_until_waiting(own_id);
         sql_query(format!("UPDATE {table} SET n = 1")).execute(&mut elsewhere.conn).unwrap();
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
         section.join().unwrap()
@@ -40,8 +40,8 @@ fn the_snapshot_is_taken_after_the_lock_and_sees_what_the_last_holder_wrote() {
 }
 
 #[test]
-fn the_next_holder_finds_the_commit_done() {
-    let ((query, table), name) = (counter(), fresh("commit"));
+fn the_next_holder_sees_the_committed_write() {
+    let ((query, table), name) = (create_counter_table(), fresh("commit"));
     let (ready, waiting) = mpsc::channel();
     let mut next = connect();
     let next_id = id(&mut next);
@@ -63,7 +63,7 @@ fn the_next_holder_finds_the_commit_done() {
 
 #[test]
 fn no_update_is_lost_among_several_sessions() {
-    let ((query, table), name) = (counter(), fresh("increment"));
+    let ((query, table), name) = (create_counter_table(), fresh("increment"));
     let lock = NamedLock::new(&name).unwrap().timeout(SOON);
     let (threads, rounds) = (4, 25);
     thread::scope(|scope| {
@@ -86,7 +86,7 @@ fn no_update_is_lost_among_several_sessions() {
 
 #[test]
 fn an_error_rolls_back_and_the_lock_is_free() {
-    let ((query, table), name) = (counter(), fresh("rollback"));
+    let ((query, table), name) = (create_counter_table(), fresh("rollback"));
     let mut conn = connect();
     let outcome: Result<(), NamedLockError> = conn.with_named_lock_transaction(&name, SOON, |conn| {
         sql_query(format!("UPDATE {table} SET n = 1")).execute(conn)?;
@@ -98,8 +98,8 @@ fn an_error_rolls_back_and_the_lock_is_free() {
 }
 
 #[test]
-fn a_row_lock_that_times_out_inside_the_section_is_the_works_error_and_the_section_ends_cleanly() {
-    let ((_, table), name) = (counter(), fresh("row_lock"));
+fn a_row_lock_timeout_is_returned_as_the_closures_error_and_the_lock_is_released() {
+    let ((_, table), name) = (create_counter_table(), fresh("row_lock"));
     let mut elsewhere = connect();
     elsewhere.batch_execute(&format!("BEGIN; UPDATE {table} SET n = 2")).unwrap();
     let pool = pool_of_one();
@@ -117,7 +117,7 @@ fn a_row_lock_that_times_out_inside_the_section_is_the_works_error_and_the_secti
 
 #[test]
 fn a_transaction_may_be_opened_and_closed_in_a_plain_section() {
-    let ((query, table), name) = (counter(), fresh("inside"));
+    let ((query, table), name) = (create_counter_table(), fresh("inside"));
     let mut conn = connect();
     let outcome: Result<(), NamedLockError> = conn.with_named_lock(&name, SOON, |conn| {
         conn.transaction(|conn| {
@@ -132,13 +132,13 @@ fn a_transaction_may_be_opened_and_closed_in_a_plain_section() {
 
 #[test]
 fn a_transaction_whose_session_ends_between_commit_and_release_is_lost_but_committed() {
-    let ((query, table), name) = (counter(), fresh("committed"));
+    let ((query, table), name) = (create_counter_table(), fresh("committed"));
     let mut conn = connect();
-    let own = id(&mut conn);
+    let own_id = id(&mut conn);
     conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
         if matches!(event, InstrumentationEvent::FinishQuery { query, .. } if query.to_string() == "COMMIT") {
-            kill(own);
-            wait_until("the session to end", || !is_alive(own));
+            kill(own_id);
+            wait_until("the session to end", || !is_alive(own_id));
         }
     });
     let outcome = conn.with_named_lock_transaction(&name, SOON, |conn| {
@@ -150,12 +150,12 @@ fn a_transaction_whose_session_ends_between_commit_and_release_is_lost_but_commi
 
 #[test]
 fn a_transaction_whose_session_ends_before_the_commit_returns_diesels_error() {
-    let ((query, table), name) = (counter(), fresh("uncommitted"));
+    let ((query, table), name) = (create_counter_table(), fresh("uncommitted"));
     let outcome = connect().with_named_lock_transaction(&name, SOON, |conn| {
         sql_query(format!("UPDATE {table} SET n = n + 1")).execute(conn)?;
-        let own = id(conn);
-        kill(own);
-        wait_until("the session to end", || !is_alive(own));
+        let own_id = id(conn);
+        kill(own_id);
+        wait_until("the session to end", || !is_alive(own_id));
         Ok(())
     });
     assert!(matches!(outcome, Err(NamedLockError::Database(_))), "{outcome:?}");

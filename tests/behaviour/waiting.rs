@@ -17,7 +17,7 @@ use testkit::{hooks::before_each_statement, world::*};
 type Outcome<T> = Result<T, NamedLockError>;
 
 /// How long a section waited in vain.
-fn waits_in_vain(name: &str, timeout: Duration) -> Duration {
+fn wait_for_timeout(name: &str, timeout: Duration) -> Duration {
     let outcome: Outcome<()> = connect().with_named_lock(name, timeout, |_| unreachable!("it is held elsewhere"));
     match outcome {
         Err(NamedLockError::Timeout { name: reported, waited, .. }) => {
@@ -34,7 +34,7 @@ fn assert_exact(timeout: Duration) {
     let name = fresh("exact");
     let _elsewhere = hold_elsewhere(&name);
     wait_until("a timeout that is not late", || {
-        let waited = waits_in_vain(&name, timeout);
+        let waited = wait_for_timeout(&name, timeout);
         assert!(waited >= timeout, "gave up after {waited:?} of {timeout:?}");
         waited - timeout <= Duration::from_millis(50)
     });
@@ -46,7 +46,7 @@ fn a_timeout_of_one_millisecond_is_exact() {
 }
 
 #[test]
-fn a_timeout_of_a_part_of_a_second_is_exact() {
+fn a_sub_second_timeout_is_exact() {
     assert_exact(Duration::from_millis(300));
 }
 
@@ -61,11 +61,11 @@ fn a_timeout_of_a_second_and_a_half_is_exact() {
 }
 
 #[test]
-fn zero_tries_once_and_does_not_wait() {
+fn a_zero_timeout_tries_once_and_does_not_wait() {
     let name = fresh("zero");
     let elsewhere = hold_elsewhere(&name);
     // On a busy machine, a response takes its time.
-    wait_until("a response at once", || waits_in_vain(&name, Duration::ZERO) < Duration::from_secs(1));
+    wait_until("a response at once", || wait_for_timeout(&name, Duration::ZERO) < Duration::from_secs(1));
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
     let outcome: Outcome<_> = connect().with_named_lock(&name, Duration::ZERO, |_| Ok(()));
@@ -99,7 +99,7 @@ fn waiter(lock: NamedLock) -> (u64, mpsc::Receiver<Outcome<Duration>>) {
 }
 
 #[test]
-fn a_waiter_gets_the_lock_as_soon_as_it_is_free_however_long_it_would_have_waited() {
+fn a_waiter_gets_the_released_lock_however_long_its_timeout_is() {
     let timeouts = [
         Duration::from_secs(30),
         Duration::from_millis(30_300),
@@ -165,7 +165,7 @@ fn the_time_waited_and_the_time_held_are_separate() {
 }
 
 #[test]
-fn a_timeout_leaves_the_connection_as_good_as_it_was() {
+fn the_connection_stays_usable_after_a_timeout() {
     let (pool, name) = (pool_of_one(), fresh("after_timeout"));
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);

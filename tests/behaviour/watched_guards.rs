@@ -27,34 +27,34 @@ use testkit::{
 
 use testkit::round_trips::last_statement;
 
-const OFTEN: Duration = Duration::from_millis(10);
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
-const ONCE: Duration = PATIENCE.saturating_add(SOON);
+const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
 
 fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {
     NamedLock::new(name).unwrap().timeout(SOON).acquire(conn).unwrap()
 }
 
 fn watched(name: &str) -> WatchedGuard<NamedLockGuard<DbConnection>> {
-    guard_on(connect(), name).keep_alive(OFTEN).unwrap()
+    guard_on(connect(), name).keep_alive(SHORT_INTERVAL).unwrap()
 }
 
 fn pooled(name: &str) -> WatchedGuard<NamedLockGuard<PooledConnection<Manager>>> {
-    guard_on(pool_of_one().get().unwrap(), name).keep_alive(OFTEN).unwrap()
+    guard_on(pool_of_one().get().unwrap(), name).keep_alive(SHORT_INTERVAL).unwrap()
 }
 
 /// How long the server lets an impatient session be idle: enough for a ping that is late on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 
-fn impatient() -> DbConnection {
+fn connect_with_short_wait_timeout() -> DbConnection {
     let mut conn = connect();
     sql_query("SET SESSION wait_timeout = 6").execute(&mut conn).unwrap();
     conn
 }
 
-fn kill_and_wait(own: u64) {
-    kill(own);
-    wait_until("the killed session to be gone", || !is_alive(own));
+fn kill_and_wait(own_id: u64) {
+    kill(own_id);
+    wait_until("the killed session to be gone", || !is_alive(own_id));
 }
 
 #[track_caller]
@@ -66,34 +66,34 @@ fn assert_lost<C: NamedLockConnection<Db>>(guard: NamedLockGuard<C>) {
 #[test]
 fn a_watched_guard_outlives_the_wait_timeout_of_its_session() {
     let name = fresh("watched");
-    let watched = guard_on(impatient(), &name).keep_alive(Duration::from_millis(600)).unwrap();
-    let own = watched.connection_id().get();
+    let watched = guard_on(connect_with_short_wait_timeout(), &name).keep_alive(Duration::from_millis(600)).unwrap();
+    let own_id = watched.connection_id().get();
     assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(2)));
     assert!(watched.silent_for() < WAIT_TIMEOUT);
-    assert_eq!(holder(&name), Some(own));
+    assert_eq!(holder(&name), Some(own_id));
     let mut conn = watched.into_guard().release().unwrap();
     assert_free(&name);
-    assert_eq!(id(&mut conn), own);
+    assert_eq!(id(&mut conn), own_id);
 }
 
 /// Without this, the test above could not fail.
 #[test]
-fn a_guard_that_is_not_watched_does_not_and_says_so() {
+fn an_unwatched_guard_loses_its_lock_at_the_wait_timeout_and_reports_it() {
     let name = fresh("unwatched");
-    let mut guard = guard_on(impatient(), &name);
+    let mut guard = guard_on(connect_with_short_wait_timeout(), &name);
     wait_until("the server to end the idle session", || holder(&name).is_none());
     assert!(guard.still_holds().is_err());
     assert_lost(guard);
 }
 
 #[test]
-fn a_killed_session_is_reported_to_a_waiter_to_a_query_and_to_the_callback() {
+fn a_killed_session_is_reported_by_lost_is_lost_and_on_loss() {
     let name = fresh("watched_killed");
     let watched = watched(&name);
     let (calls, called) = mpsc::channel();
     let first = calls.clone();
     watched.on_loss(move || first.send("by the ping").unwrap());
-    assert!(!watched.is_lost() && !watched.lost(5 * OFTEN));
+    assert!(!watched.is_lost() && !watched.lost(5 * SHORT_INTERVAL));
     thread::scope(|scope| {
         let start = Instant::now();
         let waiting = [(); 3].map(|()| scope.spawn(|| watched.lost(PATIENCE)));
@@ -111,7 +111,7 @@ fn a_killed_session_is_reported_to_a_waiter_to_a_query_and_to_the_callback() {
 }
 
 #[test]
-fn a_callback_that_panics_does_no_harm() {
+fn a_panic_in_the_callback_is_caught_and_logged() {
     let name = fresh("watched_callback");
     let watched = watched(&name);
     watched.on_loss(|| panic_on_purpose());
@@ -140,17 +140,17 @@ fn the_callback_may_drop_the_guard() {
 }
 
 #[test]
-fn a_lock_that_the_server_calls_free_is_lost_though_the_session_lives() {
+fn a_lock_released_by_raw_sql_is_reported_lost() {
     let name = fresh("watched_by_hand");
     let mut guard = guard_on(connect(), &name);
     release_lock(&mut *guard, &name);
-    let watched = guard.keep_alive(OFTEN).unwrap();
+    let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     assert!(watched.lost(SOON));
     assert_lost(watched.into_guard());
 }
 
 #[test]
-fn an_interval_that_can_not_be_kept_gives_the_guard_back() {
+fn an_invalid_interval_is_refused_and_the_guard_is_returned() {
     let name = fresh("watched_interval");
     let refused = |guard: NamedLockGuard<DbConnection>, interval| {
         let refused = guard.keep_alive(interval).unwrap_err();
@@ -165,60 +165,61 @@ fn an_interval_that_can_not_be_kept_gives_the_guard_back() {
     let (longest, message, conn) = refused(guard_on(conn, &name), Duration::ZERO);
     assert_eq!((longest, &*message), (None, "invalid interval 0ns: must be greater than zero"));
     let (longest, message, _) = refused(guard_on(conn, &name), NEVER);
-    let told = "invalid interval 3600s: must be greater than zero and less than 3600s, the session's `wait_timeout`";
-    assert_eq!((longest, &*message), (Some(NEVER), told));
+    let expected =
+        "invalid interval 3600s: must be greater than zero and less than 3600s, the session's `wait_timeout`";
+    assert_eq!((longest, &*message), (Some(NEVER), expected));
     let limited = NamedLock::new(&*name).unwrap().idle_limit(SOON).acquire(connect()).unwrap();
-    assert_eq!(refused(limited, ONCE).0, Some(SOON), "the idle limit is the session's `wait_timeout`");
+    assert_eq!(refused(limited, LONG_INTERVAL).0, Some(SOON), "the idle limit is the session's `wait_timeout`");
     assert_free(&name);
 }
 
 #[test]
-fn a_guard_whose_session_is_gone_is_not_watched() {
+fn keep_alive_fails_on_a_killed_session() {
     let name = fresh("watched_too_late");
     let guard = guard_on(connect(), &name);
     kill_and_wait(guard.connection_id().get());
-    let refused = guard.keep_alive(OFTEN).unwrap_err();
+    let refused = guard.keep_alive(SHORT_INTERVAL).unwrap_err();
     assert!(matches!(refused, KeepAliveError::Database { .. }), "{refused:?}");
     assert_lost(refused.into_guard());
 }
 
 #[test]
-fn it_is_pinged_at_once_and_at_every_interval() {
+fn the_session_is_pinged_repeatedly() {
     let name = fresh("watched_pings");
     let guard = guard_on(connect(), &name);
-    let own = guard.connection_id().get();
-    let before = last_statement(own);
-    let watched = guard.keep_alive(OFTEN).unwrap();
+    let own_id = guard.connection_id().get();
+    let before = last_statement(own_id);
+    let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     let mut last = before;
     for _ in 0..5 {
-        wait_until("a ping", || last_statement(own) > last);
-        last = last_statement(own);
+        wait_until("a ping", || last_statement(own_id) > last);
+        last = last_statement(own_id);
     }
     drop(watched);
 }
 
 #[test]
-fn the_guard_comes_back_without_waiting_for_the_interval() {
+fn into_guard_returns_without_waiting_for_the_interval() {
     let guard = guard_on(connect(), &fresh("watched_back"));
     let start = Instant::now();
-    let watched = guard.keep_alive(ONCE).unwrap();
+    let watched = guard.keep_alive(LONG_INTERVAL).unwrap();
     watched.into_guard().release().unwrap();
     assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
 }
 
 #[test]
-fn a_watched_guard_that_is_dropped_releases() {
+fn dropping_a_watched_guard_releases_the_lock() {
     let (pool, name) = (pool_of_one(), fresh("watched_drop"));
-    drop(guard_on(pool.get().unwrap(), &name).keep_alive(ONCE).unwrap());
+    drop(guard_on(pool.get().unwrap(), &name).keep_alive(LONG_INTERVAL).unwrap());
     assert_free(&name);
     assert_healthy(&pool, &name);
 }
 
 #[test]
-fn a_watched_guard_that_is_dropped_by_a_panic_releases() {
+fn dropping_a_watched_guard_during_a_panic_releases_the_lock() {
     let (pool, name) = (pool_of_one(), fresh("watched_panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
-        let _watched = guard_on(pool.get().unwrap(), &name).keep_alive(ONCE).unwrap();
+        let _watched = guard_on(pool.get().unwrap(), &name).keep_alive(LONG_INTERVAL).unwrap();
         panic_on_purpose();
     }));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
@@ -229,17 +230,17 @@ fn a_watched_guard_that_is_dropped_by_a_panic_releases() {
 #[test]
 fn a_pool_replaces_the_connection_of_a_watched_guard_that_lost_its_lock() {
     let (pool, name) = (pool_of_one(), fresh("watched_replaced"));
-    let watched = guard_on(pool.get().unwrap(), &name).keep_alive(OFTEN).unwrap();
-    let own = watched.connection_id().get();
-    kill(own);
+    let watched = guard_on(pool.get().unwrap(), &name).keep_alive(SHORT_INTERVAL).unwrap();
+    let own_id = watched.connection_id().get();
+    kill(own_id);
     assert!(watched.lost(SOON));
     drop(watched);
     assert_healthy(&pool, &name);
-    assert_ne!(id(&mut pool.get().unwrap()), own);
+    assert_ne!(id(&mut pool.get().unwrap()), own_id);
 }
 
 #[test]
-fn pings_that_kill_query_interrupts_are_no_loss() {
+fn interrupted_pings_do_not_count_as_a_lost_lock() {
     let name = fresh("watched_interrupted");
     let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).unwrap();
@@ -260,20 +261,20 @@ fn pings_that_kill_query_interrupts_are_no_loss() {
 
 /// What it has said must hold at the end, although the session could continue.
 #[test]
-fn a_session_that_did_not_respond_is_lost_though_it_lives() {
+fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut admin, name) = (connect(), fresh("watched_refused"));
     // With none, no ping can be prepared.
-    let mut allow = |statements: u32| {
+    let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
     };
     let mut guard = guard_on(connect(), &name);
     guard.set_prepared_statement_cache_size(CacheSize::Disabled);
-    let watched = guard.keep_alive(OFTEN).unwrap();
-    allow(0);
+    let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
+    set_statement_limit(0);
     assert!(watched.lost(SOON));
-    allow(10_000);
+    set_statement_limit(10_000);
     assert_lost(watched.into_guard());
 }
 
@@ -283,7 +284,7 @@ fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop
     let (network, name) = (Proxy::to(server()), fresh("watched_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let watched = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
-    let watched = watched.keep_alive(OFTEN).unwrap();
+    let watched = watched.keep_alive(SHORT_INTERVAL).unwrap();
     assert!(!watched.lost(WAIT_TIMEOUT + Duration::from_secs(1)), "as long as the network works");
     network.partition();
     let silent = Instant::now();
@@ -302,7 +303,7 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
     let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
     let lock = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = lock.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
-    let own = guard.connection_id().get();
+    let own_id = guard.connection_id().get();
     let watched = guard.keep_alive(WAIT_TIMEOUT / 3).unwrap();
     let mut before = Duration::ZERO;
     wait_until("the response to a ping", || watched.silent_for() < mem::replace(&mut before, watched.silent_for()));
@@ -315,15 +316,15 @@ fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
     is_dropped.recv_timeout(SOON).expect("the drop ends when the lock counts as lost");
     assert_free_soon(&name);
     network.resume();
-    wait_until("the thread to drop the connection", || !is_alive(own));
+    wait_until("the thread to drop the connection", || !is_alive(own_id));
 }
 
 #[test]
-fn a_loss_that_was_reported_stays_one_when_the_network_recovers() {
+fn a_lock_reported_as_lost_stays_lost_when_the_network_recovers() {
     let (network, name) = (Proxy::to(server()), fresh("watched_again"));
     let guard = NamedLock::new(&*name).unwrap().idle_limit(WAIT_TIMEOUT);
     let guard = guard.acquire(DbConnection::establish(network.url()).unwrap()).unwrap();
-    let watched = guard.keep_alive(OFTEN).unwrap();
+    let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     network.partition();
     assert!(watched.lost(SOON));
     network.resume();
@@ -345,11 +346,11 @@ impl Instrumentation for PanicsOnPing {
 }
 
 #[test]
-fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_requested() {
+fn a_hook_panic_in_a_ping_counts_as_a_loss_and_is_resumed_by_into_guard() {
     let name = fresh("watched_hook");
     let mut guard = guard_on(connect(), &name);
     guard.set_instrumentation(PanicsOnPing);
-    let watched = guard.keep_alive(OFTEN).unwrap();
+    let watched = guard.keep_alive(SHORT_INTERVAL).unwrap();
     assert!(watched.lost(SOON));
     let unwound = catch_unwind(AssertUnwindSafe(|| watched.into_guard().names().len()));
     assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
@@ -357,11 +358,11 @@ fn a_panic_of_a_hook_in_a_ping_is_a_loss_and_is_resumed_when_the_guard_is_reques
 }
 
 #[test]
-fn it_can_be_read_from_any_thread_and_shows_what_it_watches() {
-    fn shared(_: &(impl Send + Sync + 'static)) {}
+fn a_watched_guard_is_send_and_sync_and_its_debug_output_shows_the_name_and_state() {
+    fn assert_send_sync(_: &(impl Send + Sync + 'static)) {}
     let name = fresh("watched_shared");
     let watched = pooled(&name);
-    shared(&watched);
+    assert_send_sync(&watched);
     let shown = format!("{watched:?}");
     assert!(shown.contains(&name) && shown.contains("is_lost: false"), "{shown}");
     assert_eq!(watched.names()[0].as_str(), name);

@@ -15,7 +15,7 @@ use testkit::world::*;
 type Outcome<T> = Result<T, NamedLockError>;
 
 #[test]
-fn the_work_runs_while_its_own_session_holds_the_lock() {
+fn the_closure_runs_while_its_session_holds_the_lock() {
     let (pool, name) = (pool_of_one(), fresh("held"));
     let mut conn = pool.get().unwrap();
     let id = id(&mut conn);
@@ -35,7 +35,7 @@ fn lock_is_free_after_ok() {
 }
 
 #[test]
-fn lock_is_free_after_an_error_of_the_work_and_the_error_is_the_works_own() {
+fn lock_is_free_after_the_closure_fails_and_its_error_is_returned() {
     let (pool, name) = (pool_of_one(), fresh("err"));
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
@@ -49,7 +49,7 @@ fn lock_is_free_after_an_error_of_the_work_and_the_error_is_the_works_own() {
 }
 
 #[test]
-fn lock_is_free_after_an_early_return_from_the_work() {
+fn lock_is_free_after_an_early_return_from_the_closure() {
     let (pool, name) = (pool_of_one(), fresh("early"));
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<u32> = conn.with_named_lock(&name, SOON, |conn| {
@@ -65,7 +65,7 @@ fn lock_is_free_after_an_early_return_from_the_work() {
 }
 
 #[test]
-fn lock_is_free_after_a_panic_in_the_work() {
+fn lock_is_free_after_a_panic_in_the_closure() {
     let (pool, name) = (pool_of_one(), fresh("panic"));
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut conn = pool.get().unwrap();
@@ -77,7 +77,7 @@ fn lock_is_free_after_a_panic_in_the_work() {
 }
 
 #[test]
-fn lock_is_free_after_a_panic_that_is_caught_inside_the_checkout() {
+fn lock_is_free_after_a_panic_that_is_caught_before_the_check_in() {
     let (pool, name) = (pool_of_one(), fresh("caught"));
     let mut conn = pool.get().unwrap();
     let before = id(&mut conn);
@@ -152,13 +152,13 @@ fn re_entry_is_refused_and_the_outer_section_continues() {
     let (pool, name) = (pool_of_one(), fresh("reentry"));
     let mut conn = pool.get().unwrap();
     let outer: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
-        let own = id(conn);
+        let own_id = id(conn);
         let inner: Outcome<()> = conn.with_named_lock(&name, SOON, |_| unreachable!("refused"));
         match inner {
-            Err(NamedLockError::AlreadyHeld { connection_id, .. }) => assert_eq!(connection_id, Some(own.into())),
+            Err(NamedLockError::AlreadyHeld { connection_id, .. }) => assert_eq!(connection_id, Some(own_id.into())),
             other => panic!("{other:?}"),
         }
-        assert_eq!(holder(&name), Some(own));
+        assert_eq!(holder(&name), Some(own_id));
         Ok(())
     });
     outer.unwrap();
@@ -168,7 +168,7 @@ fn re_entry_is_refused_and_the_outer_section_continues() {
 }
 
 #[test]
-fn try_also_refuses_re_entry_instead_of_calling_it_busy() {
+fn try_reports_re_entry_as_already_held_instead_of_busy() {
     let (mut conn, name) = (connect(), fresh("try_reentry"));
     let outer: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         let inner: Outcome<Option<()>> = conn.try_with_named_lock(&name, |_| unreachable!("refused"));
@@ -209,7 +209,7 @@ fn a_panic_in_a_re_entrant_section_frees_the_lock() {
 }
 
 #[test]
-fn an_inner_re_entrant_section_tells_that_the_work_released_the_lock() {
+fn an_inner_re_entrant_section_returns_lost_if_its_closure_releases_the_lock() {
     let (mut conn, name) = (connect(), fresh("reentrant_lost"));
     let lock = NamedLock::new(&name).unwrap().reentrant();
     let outer: Outcome<_> = lock.run(&mut conn, |conn| {
@@ -221,7 +221,7 @@ fn an_inner_re_entrant_section_tells_that_the_work_released_the_lock() {
 }
 
 #[test]
-fn a_lock_taken_by_hand_on_the_same_session_is_refused_and_stays_as_it_was() {
+fn a_lock_already_held_through_raw_sql_is_refused_and_stays_held_once() {
     let (mut conn, name) = (connect(), fresh("by_hand"));
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |_| unreachable!("refused"));
@@ -232,7 +232,7 @@ fn a_lock_taken_by_hand_on_the_same_session_is_refused_and_stays_as_it_was() {
 }
 
 #[test]
-fn a_lock_that_the_closure_acquired_once_more_by_hand_is_freed() {
+fn a_lock_that_the_closure_acquired_again_with_raw_sql_is_fully_released() {
     let (pool, name) = (pool_of_one(), fresh("counted"));
     let mut conn = pool.get().unwrap();
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
@@ -262,7 +262,7 @@ fn a_section_is_refused_inside_a_transaction_and_the_transaction_continues() {
 }
 
 #[test]
-fn diesels_test_transaction_counts_as_none() {
+fn diesels_test_transaction_does_not_count_as_an_open_transaction() {
     let (mut conn, name) = (connect(), fresh("test_tx"));
     conn.begin_test_transaction().unwrap();
     let outcome: Outcome<_> = conn.with_named_lock_transaction(&name, SOON, |conn| Ok(id(conn)));
@@ -307,7 +307,7 @@ fn a_transaction_left_open_is_rolled_back_before_the_release() {
 }
 
 #[test]
-fn a_transaction_left_open_by_failing_work_is_rolled_back_and_the_works_error_returned() {
+fn a_failing_closures_open_transaction_is_rolled_back_and_its_error_is_returned() {
     let (mut conn, name) = (connect(), fresh("left_open_err"));
     let outcome: Outcome<()> = conn.with_named_lock(&name, SOON, |conn| {
         begin(conn)?;

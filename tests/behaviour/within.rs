@@ -18,7 +18,7 @@ enum Multi {
     Server(DbConnection),
 }
 
-fn variant(Multi::Server(conn): &mut Multi) -> &mut DbConnection {
+fn inner_connection(Multi::Server(conn): &mut Multi) -> &mut DbConnection {
     conn
 }
 
@@ -32,10 +32,10 @@ fn lock() -> (NamedLock, String) {
 }
 
 #[test]
-fn the_connection_inside_holds_the_lock_until_the_closure_returns() {
+fn the_inner_connection_holds_the_lock_until_the_closure_returns() {
     let ((lock, name), mut db) = (lock(), pool(server().url()).get().unwrap());
-    let seen = lock.run_within(&mut *db, variant, |db| db.transaction(|_| QueryResult::Ok(holder(&name))));
-    assert_eq!(seen, Ok(Some(id(variant(&mut db)))));
+    let seen = lock.run_within(&mut *db, inner_connection, |db| db.transaction(|_| QueryResult::Ok(holder(&name))));
+    assert_eq!(seen, Ok(Some(id(inner_connection(&mut db)))));
     assert_free(&name);
 }
 
@@ -43,7 +43,7 @@ fn the_connection_inside_holds_the_lock_until_the_closure_returns() {
 fn a_timeout_names_the_holder() {
     let (lock, name) = lock();
     let elsewhere = hold_elsewhere(&name);
-    match lock.no_wait().run_within(&mut Multi::Server(connect()), variant, |_| Ok(())) {
+    match lock.no_wait().run_within(&mut Multi::Server(connect()), inner_connection, |_| Ok(())) {
         Err(NamedLockError::Timeout { holder: Some(holder), .. }) => assert_eq!(holder.connection_id, elsewhere.id),
         other => panic!("{other:?}"),
     }
@@ -60,25 +60,25 @@ fn a_transaction_left_open_through_the_enum_is_rolled_back_also_after_a_panic() 
             db.batch_execute("INSERT INTO sales VALUES (1)")?;
             if panics { panic_on_purpose() } else { Ok(()) }
         };
-        match catch_unwind(AssertUnwindSafe(|| lock.run_within(&mut *db, variant, work))) {
+        match catch_unwind(AssertUnwindSafe(|| lock.run_within(&mut *db, inner_connection, work))) {
             Ok(outcome) => assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}"),
             Err(_) => assert!(panics),
         }
         assert_free(&name);
-        assert_eq!(number(variant(&mut db), "SELECT COUNT(*) AS number FROM sales"), Some(0));
+        assert_eq!(number(inner_connection(&mut db), "SELECT COUNT(*) AS number FROM sales"), Some(0));
     }
 }
 
 #[test]
 fn a_transaction_begun_through_the_enum_refuses_a_new_lock() {
-    let refused = Multi::Server(connect()).transaction(|db| lock().0.run_within(db, variant, |_| Ok(())));
+    let refused = Multi::Server(connect()).transaction(|db| lock().0.run_within(db, inner_connection, |_| Ok(())));
     assert!(matches!(refused, Err(NamedLockError::OpenTransaction { .. })), "{refused:?}");
 }
 
 #[test]
 fn a_session_that_was_swapped_out_is_killed() {
     let ((lock, name), mut spare) = (lock(), Multi::Server(connect()));
-    let outcome = lock.run_within(&mut Multi::Server(connect()), variant, |db| {
+    let outcome = lock.run_within(&mut Multi::Server(connect()), inner_connection, |db| {
         mem::swap(db, &mut spare);
         Ok(())
     });
@@ -87,7 +87,7 @@ fn a_session_that_was_swapped_out_is_killed() {
 }
 
 #[test]
-fn a_function_that_no_longer_finds_the_connection_panics_without_an_abort() {
+fn an_accessor_that_no_longer_finds_the_connection_panics_without_aborting() {
     let (lock, name) = lock();
     let work = |slot: &mut Option<_>| QueryResult::Ok(slot.take().is_some());
     catch_unwind(|| lock.run_within(&mut Some(connect()), |slot| slot.as_mut().unwrap(), work)).unwrap_err();
