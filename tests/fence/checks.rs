@@ -1,4 +1,4 @@
-//! Checks by a writer on another connection, in this same database.
+//! Tests `fence::check`, with which a writer in the same database verifies its token.
 
 use std::{sync::Barrier, thread};
 
@@ -14,7 +14,7 @@ use testkit::{backend::DbConnection, round_trips::round_trips_of, world::*};
 
 use crate::fixture::*;
 
-/// A check in a transaction of its own.
+/// Checks `token` in a new transaction.
 fn check(conn: &mut DbConnection, name: &str, token: u64) -> Result<(), FenceError> {
     conn.transaction(|conn| fence::check(conn, name, fencing_token(token)))
 }
@@ -132,7 +132,7 @@ fn checks_in_opposite_orders_fail_one_transaction_with_a_deadlock_error() {
     assert_eq!(victims.count(), 1);
 }
 
-/// Also if rows are new, and if there are none yet, so that gaps are locked.
+/// The test also inserts new token rows and checks names that have no row, so that InnoDB takes gap locks.
 #[test]
 fn concurrent_sections_and_checks_do_not_deadlock() {
     const ROUNDS: u32 = 60;

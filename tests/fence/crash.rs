@@ -1,4 +1,4 @@
-//! Tokens outlast the server's process.
+//! Tests that fencing tokens keep increasing after the server crashes or restarts.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, fence::FenceError};
@@ -12,7 +12,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// A server of its own, for it is hurt.
+/// Starts a separate server, because the test kills it.
 fn server_with_fences() -> Server {
     let server = Server::start(Product::wanted()).expect("a server");
     connect(&server).batch_execute(UP).expect("the table");
@@ -33,7 +33,7 @@ fn kill(server: &Server) {
 fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
     let mut server = server_with_fences();
     assert_eq!(tokens(&mut connect(&server), &["stock", "stock"]), [1, 2]);
-    // At once after a token was given out, at the beginning of the work.
+    // Crash the server immediately after it has issued a token.
     let late: Result<(), FenceError> = connect(&server).with_fenced_lock("stock", SOON, |_, token| {
         assert_eq!(token.get(), 3);
         kill(&server);
@@ -43,7 +43,7 @@ fn tokens_continue_after_a_crash_and_a_restart_of_the_server() {
     server.start_again().expect("the server");
     assert_eq!(token(&mut connect(&server), "stock"), 4);
 
-    // And an orderly end: the server may be gone before it has responded.
+    // Now test a clean shutdown. Ignore the result, because the server may exit before it responds.
     let _ = connect(&server).batch_execute("SHUTDOWN");
     // On a busy machine, a shutdown can take as long as a start.
     assert!(server.ends_within(4 * PATIENCE), "the server does not end");

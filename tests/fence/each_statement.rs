@@ -1,4 +1,4 @@
-//! Whichever statement of a token fails, no token is issued twice.
+//! Makes each statement of `next_token` fail in turn, and tests that no token is issued twice.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{NamedLockExt, fence};

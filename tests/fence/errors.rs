@@ -1,4 +1,4 @@
-//! Errors of fencing tokens.
+//! Tests the errors of `next_token` and `check`.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -70,7 +70,6 @@ fn a_fence_error_survives_conversion_to_a_diesel_error_and_back() {
     let (database, name) = (database_with_fences(), fresh("travels"));
     let (mut holder, mut writer) = (database.connect(), database.connect());
     tokens(&mut holder, &[&name, &name]);
-    // All of it in Diesel's own error.
     let stale: QueryResult<()> = writer.transaction(|writer| Ok(fence::check(writer, &name, fencing_token(1))?));
     assert!(matches!(stale.unwrap_err().into(), FenceError::Stale { .. }));
     let _elsewhere = hold_elsewhere(&name);

@@ -1,4 +1,4 @@
-//! A database with the table of the tokens, and sections that take one.
+//! Helpers that create a database with the table of fencing tokens, and run sections that issue a token.
 
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use testkit::{
     world::SOON,
 };
 
-/// The SQL that this crate ships, as somebody would copy it.
 pub const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 
 pub fn database_with_fences() -> Database {
@@ -23,7 +22,7 @@ pub fn database_with_fences() -> Database {
     database
 }
 
-/// Sections that begin with a token.
+/// Adds a method that acquires a lock, issues a fencing token, and passes the token to a closure.
 pub trait FenceExt: NamedLockConnection<Db> {
     fn with_fenced_lock<T, E, F>(&mut self, name: impl AsRef<str>, timeout: Duration, work: F) -> Result<T, E>
     where
@@ -40,7 +39,7 @@ pub trait FenceExt: NamedLockConnection<Db> {
 
 impl<C: NamedLockConnection<Db>> FenceExt for C {}
 
-/// A section that does nothing: its token.
+/// Acquires the lock `name`, issues a token, releases the lock, and returns the token.
 pub fn token(conn: &mut DbConnection, name: &str) -> u64 {
     let token: Result<_, FenceError> = conn.with_fenced_lock(name, SOON, |_, token| Ok(token.get()));
     token.expect("a token")

@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the statements of the tokens.
+//! Tests `next_token` and `check` when `KILL QUERY` interrupts their statements.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -14,7 +14,7 @@ use crate::fixture::*;
 
 const STATEMENTS: [&str; 3] = ["COMMIT", "INSERT INTO named_lock_fences", "LAST_INSERT_ID()"];
 
-/// A token that is spent twice leaves a gap. Tokens still go up.
+/// A retry may skip a token, so the test only requires that tokens increase.
 #[test]
 fn a_token_is_issued_although_its_statements_are_interrupted_repeatedly() {
     let (database, name) = (database_with_fences(), fresh("interrupted"));
@@ -47,7 +47,7 @@ fn the_table_is_not_reported_as_missing_if_every_attempt_is_interrupted() {
     assert_eq!(token(&mut conn, &name), 1, "on the same connection");
 }
 
-/// The row is locked, so that the statement lasts until it is killed.
+/// Another session locks the token's row, so that the check's `UPDATE` blocks until the test kills it.
 #[test]
 fn a_check_whose_statement_is_killed_is_repeated() {
     let (database, name) = (database_with_fences(), fresh("killed_check"));
@@ -66,7 +66,8 @@ fn a_check_whose_statement_is_killed_is_repeated() {
     outcome.unwrap();
 }
 
-/// Otherwise, the nodes of a cluster would see no conflict with the next token.
+/// A check must write to the token's row, because a cluster detects conflicts between nodes only for writes. Without
+/// the write, the check would not conflict with another node that issues the next token.
 #[test]
 fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
     let (database, name) = (database_with_fences(), fresh("silent_check"));
@@ -78,7 +79,8 @@ fn a_check_that_is_interrupted_without_an_error_still_changes_the_row() {
     assert_eq!(number(&mut conn, "SELECT CAST(checks AS SIGNED) AS number FROM named_lock_fences"), Some(1));
 }
 
-/// Does something again and again while its session's statements are killed. Returns how often it was done.
+/// Calls `attempt` repeatedly while another thread sends `KILL QUERY` to its session. Returns how many calls returned
+/// `true`.
 fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbConnection) -> bool) -> u32 {
     let mut conn = database.connect();
     let interruptions = Interruptions::on(&mut conn);
@@ -92,7 +94,8 @@ fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbC
             if attempt(&mut conn) {
                 done += 1;
             } else {
-                // It may have been killed, or Diesel may begin no more transactions on it.
+                // Reconnect, because the session may have been killed, or Diesel may refuse to begin another
+                // transaction on it.
                 conn = database.connect();
                 interruptions.also_on(&mut conn);
                 own.store(id(&mut conn), Ordering::Relaxed);
@@ -103,7 +106,8 @@ fn repeat_under_kill_query(database: &Database, mut attempt: impl FnMut(&mut DbC
     })
 }
 
-/// Otherwise, the nodes of a cluster would see no conflict with the next token.
+/// A check must write to the token's row, because a cluster detects conflicts between nodes only for writes. Without
+/// the write, the check would not conflict with another node that issues the next token.
 #[test]
 fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
     let (database, name) = (database_with_fences(), fresh("rain"));
@@ -117,7 +121,7 @@ fn under_repeated_kill_query_every_check_that_passed_has_changed_the_row() {
                 assert!(checks() > before, "a check that has changed nothing");
                 true
             }
-            // `BEGIN` or `COMMIT`.
+            // Diesel's `BEGIN` or `COMMIT` was interrupted.
             Err(FenceError::Database(_)) => false,
             Err(other) => panic!("{other:?}"),
         }

@@ -1,4 +1,4 @@
-//! Fencing tokens, with several real processes and a server that crashes: `TEST_SERVER=mariadb` (the default) or
+//! Tests fencing tokens on a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
 //! `TEST_SERVER=mysql`.
 
 mod checks;

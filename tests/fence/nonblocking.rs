@@ -1,4 +1,4 @@
-//! Fencing tokens on async connections.
+//! Tests fencing tokens on async connections.
 
 use diesel::{connection::SimpleConnection as _, sql_query, sql_types::Integer};
 use diesel_async::{AsyncConnection, RunQueryDsl, SimpleAsyncConnection};
@@ -28,7 +28,7 @@ fn database_with_fences() -> Database {
     database
 }
 
-/// A section that does nothing but take a token.
+/// Acquires the lock `name`, issues a token, releases the lock, and returns the token.
 async fn token<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Result<FencingToken, FenceError> {
     conn.with_named_lock(name, SOON, async |conn| fence::next_token(conn, name).await).await
 }
@@ -134,7 +134,8 @@ async fn dropping_next_token_at_any_await_never_issues_a_token_twice() {
     assert!(dropped >= 3, "a token takes three statements at least, and was dropped {dropped} times");
 }
 
-// Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
+// This test needs a multi-threaded runtime. With a single thread, the dropped connections would still be open at the
+// end, and `DROP DATABASE` would wait for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
     let (database, name) = (database_with_fences(), fresh("marked"));
@@ -149,7 +150,8 @@ async fn dropping_next_token_or_check_marks_the_connection_as_broken() {
     }
 }
 
-/// The application drops a query of its own, and continues. The next responses are those to earlier queries.
+/// After a query is cancelled, its response stays unread, so later statements on the connection receive the wrong
+/// responses.
 #[tokio::test]
 async fn next_token_fails_after_the_application_has_cancelled_a_query() {
     let (database, name) = (database_with_fences(), fresh("out_of_step"));
@@ -166,9 +168,10 @@ async fn next_token_fails_after_the_application_has_cancelled_a_query() {
     assert_free_soon(&name);
 }
 
-/// The check is prepared, so that its next response, on a connection that is out of step, can be that to the dropped
-/// query.
-// Else, at the end, the dropped connections are not closed before `DROP DATABASE` waits for their transactions.
+/// The first check prepares its statements. The second check could therefore be executed right away, and read the
+/// response to the cancelled query as its own.
+// This test needs a multi-threaded runtime. With a single thread, the dropped connections would still be open at the
+// end, and `DROP DATABASE` would wait for their transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
     let (database, name) = (database_with_fences(), fresh("earlier"));
@@ -189,7 +192,8 @@ async fn a_check_does_not_accept_the_response_to_a_cancelled_query() {
     }
 }
 
-/// The dropped statement has as many parameters as the check's `UPDATE`, so the driver would execute it in its place.
+/// The cancelled `INSERT` has as many parameters as the check's `UPDATE`, so the driver could execute the `INSERT`
+/// instead of the `UPDATE`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_check_never_executes_a_statement_that_was_dropped_while_it_was_prepared() {
     let (database, name) = (database_with_fences(), fresh("in_its_place"));

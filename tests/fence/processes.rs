@@ -1,4 +1,4 @@
-//! Tokens of several processes at once, one of which is killed.
+//! Tests the tokens that several concurrent processes receive while one of them is killed.
 
 use diesel::{connection::SimpleConnection, prelude::*, sql_query, sql_types::BigInt};
 use diesel_named_lock::fence::FenceError;
@@ -15,7 +15,7 @@ const SECTIONS_EACH: usize = 25;
 const CHILD_TEST: [&str; 3] =
     ["--exact", "processes::tokens_of_several_processes_go_up_in_the_order_of_their_sections", "--nocapture"];
 
-/// In a child: appends the token of each section to a table.
+/// Runs [`SECTIONS_EACH`] sections in a child process, and inserts each section's token into a table.
 fn child_main(arguments: &[String]) {
     let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     for _ in 0..SECTIONS_EACH {
@@ -48,7 +48,7 @@ fn tokens_of_several_processes_go_up_in_the_order_of_their_sections() {
     (0..5).for_each(|_| assert_eq!(killed.hear(), "one more"));
     killed.kill();
     for mut process in processes {
-        // Its output has room in the pipe.
+        // The child's output fits in the pipe's buffer, so we can wait without reading it.
         assert!(process.wait().success());
     }
 

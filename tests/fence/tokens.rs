@@ -1,4 +1,4 @@
-//! What tokens are given out.
+//! Tests which tokens `next_token` issues, and how many round trips it takes.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,7 +24,8 @@ fn tokens_start_at_one_and_increase_by_one_with_each_section() {
 #[test]
 fn each_lock_has_its_own_tokens() {
     let (database, plain) = (database_with_fences(), fresh("e"));
-    // All of them are different locks, to both servers. The last is as long as can be, in characters and in bytes.
+    // Both MySQL and MariaDB treat these names as different locks. The last name has the maximum length, both in
+    // characters and in bytes.
     let names = [plain.clone(), format!("{plain} "), plain.replace('e', "é"), format!("{plain}\\"), "€".repeat(64)];
     let mut conn = database.connect();
     for expected in 1..=2 {
@@ -34,7 +35,7 @@ fn each_lock_has_its_own_tokens() {
     }
 }
 
-/// On MySQL they are one lock.
+/// MySQL treats names that differ only in letter case as the same lock.
 #[test]
 fn names_that_differ_in_letter_case_share_their_tokens() {
     let (database, lower) = (database_with_fences(), fresh("straße"));
@@ -108,7 +109,7 @@ struct Counter {
     value: String,
 }
 
-/// By the server's own counters: statements executed and prepared.
+/// Returns how many statements this session has executed or prepared, according to the server's counters.
 fn round_trips_so_far(conn: &mut DbConnection) -> i64 {
     let query = sql_query("SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')");
     let rows: Vec<Counter> = query.load(conn).unwrap();

@@ -1,4 +1,5 @@
-//! Sessions without autocommit, transactions that raw SQL has begun, and other settings.
+//! Tests fencing tokens without autocommit, inside transactions that raw SQL has begun, and with other session
+//! settings.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::fence::{self, FenceError};
@@ -68,7 +69,7 @@ fn session_settings_do_not_affect_issuing_or_checking_tokens() {
         "SET NAMES sjis",
         "SET character_set_connection = ucs2",
     ];
-    // From 10.6.18 on.
+    // MariaDB has `innodb_snapshot_isolation` only from 10.6.18 on, so that setting is inside a version comment.
     let of_mariadb =
         ["SET sql_mode = 'EMPTY_STRING_IS_NULL'", "SET /*M!100618 innodb_snapshot_isolation = 1, */ @unused = 1"];
     for setting in settings.into_iter().chain(of_mariadb.into_iter().filter(|_| !is_mysql())) {
@@ -76,13 +77,12 @@ fn session_settings_do_not_affect_issuing_or_checking_tokens() {
         conn.batch_execute(setting).unwrap();
         for expected in 1..=3 {
             assert_eq!(token(&mut conn, &name), expected, "{setting}");
-            // One that has a snapshot from before the token.
             let mut writer = database.connect();
             writer.batch_execute(setting).unwrap();
             writer.transaction(|writer| fence::check(writer, &name, fencing_token(expected))).expect(setting);
         }
     }
-    // The server leaves out the row: only if the crate sets no limit.
+    // With `sql_select_limit = 0`, a query returns no rows unless it has its own `LIMIT`.
     let (mut conn, name) = (database.connect(), fresh("no_rows"));
     assert_eq!(token(&mut conn, &name), 1);
     conn.batch_execute("SET sql_select_limit = 0").unwrap();

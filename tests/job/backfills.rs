@@ -1,4 +1,5 @@
-//! Keys and periods under one name. `tests/install` has the same beside real processes of 54a3d8e.
+//! Tests a job that runs both for keys and for periods under one name. `tests/install` tests the same together with
+//! real processes of release 54a3d8e.
 
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use testkit::{backend::DbConnection, formats::*};
 
 use crate::{cost::count_round_trips, database::*};
 
-/// Returns a job without options, the same as a daily job, and one of its keys.
+/// Returns three variants of one job: without options, with a daily period, and for one key.
 fn jobs() -> [SingletonJob; 3] {
     let job = job("report");
     [job.clone(), job.clone().once_per(DAY), job.once_for("last-friday")]
 }
 
-/// Writes a run as 54a3d8e records it: to the job's row, and to that of its key if that is not empty.
+/// Records a run in the way that release 54a3d8e does: in the job's row and, unless `key` is empty, in the key's row.
 fn record_old_run(job: &SingletonJob, conn: &mut DbConnection, at: Duration, key: &str, succeeds: bool) {
     set_clock(conn, at);
     let (job, now) = (job.name(), "UTC_TIMESTAMP(6)");

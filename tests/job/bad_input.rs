@@ -1,4 +1,4 @@
-//! What can't be: refused before any I/O, or with a word on what to do.
+//! Tests the errors for invalid job options, a missing ledger table, missing privileges and open transactions.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn bad_jobs() -> Vec<SingletonJob> {
     ]
 }
 
-/// No statement is sent: the connection has been ended, and nobody notices.
+/// The test kills the session first, so any statement that the job sent would cause a different error.
 #[test]
 fn bad_options_are_refused_before_any_io() {
     let mut conn = connect();

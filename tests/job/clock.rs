@@ -1,4 +1,4 @@
-//! The server's clock, and no other.
+//! Tests that jobs use the server's clock, and how they behave when that clock is changed.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +16,8 @@ fn after_the_clock_is_set_back_a_whole_interval_must_pass() {
     set_clock(&mut conn, HOUR * 10);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
 
-    // Set back by three hours, then seen again and again.
+    // Set the clock back by three hours. The interval must count from the first call that sees the change, and later
+    // calls must not restart it.
     let seen = set_clock(&mut conn, HOUR * 7);
     for ahead in [Duration::ZERO, HOUR / 2, HOUR - Duration::from_micros(1)] {
         set_clock(&mut conn, HOUR * 7 + ahead);
@@ -61,7 +62,7 @@ fn after_the_clock_is_set_back_an_abandoned_run_waits_for_the_whole_retry_delay(
     let database = database_with_ledger();
     let job = job("back_abandoned").once_for(1).retry_abandoned_after(HOUR);
     abandon(&job, &database);
-    // From now to a day of last century.
+    // Set the session's clock back from the present to 1998.
     let mut conn = database.connect();
     conn.batch_execute("SET timestamp = 900000000").unwrap();
     let next = SystemTime::UNIX_EPOCH + Duration::from_secs(900_000_000) + HOUR;

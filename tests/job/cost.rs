@@ -1,4 +1,4 @@
-//! Round trips, counted by the server itself. No timing.
+//! Tests how many round trips a job takes, according to the server's status counters.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ struct Counter {
     value: String,
 }
 
-/// Statements executed and prepared: what the client waits for.
+/// Returns how many statements this session has executed or prepared. Each of those takes one round trip.
 fn round_trips(conn: &mut DbConnection) -> u64 {
     let query = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')";
     let rows: Vec<Counter> = sql_query(query).load(conn).unwrap();
@@ -23,7 +23,7 @@ fn round_trips(conn: &mut DbConnection) -> u64 {
     rows.iter().map(|row| row.value.parse::<u64>().unwrap()).sum()
 }
 
-/// How many round trips `work` takes, without those of the counting.
+/// Returns how many round trips `work` takes, excluding the queries that read the counters.
 pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConnection)) -> u64 {
     let first = round_trips(conn);
     let second = round_trips(conn);
@@ -31,7 +31,7 @@ pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConne
     round_trips(conn) - second - (second - first)
 }
 
-/// The very first one does not know yet that its session commits each statement by itself.
+/// A job's first run costs more because the job doesn't know yet that the session has autocommit on.
 #[test]
 fn a_run_takes_13_round_trips_a_first_run_16_and_a_skipped_run_3() {
     let database = database_with_ledger();

@@ -1,4 +1,4 @@
-//! A database of a test's own, with the ledger, and short ways to run a job in it.
+//! Helpers that create a separate database with the ledger table for each test, and run jobs in it.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,10 +23,10 @@ pub fn database_with_ledger() -> Database {
 }
 
 pub trait Ledger {
-    /// The last run of the job, which there is, as another session sees it.
+    /// Reads the job's status on a new connection. Panics if the job has never run.
     fn status(&self, job: &SingletonJob) -> JobStatus;
 
-    /// The last success, and the failures since.
+    /// Returns the time of the job's last success, and the number of failures since then.
     fn health(&self, job: &SingletonJob) -> (Option<SystemTime>, u64) {
         let status = self.status(job);
         (status.last_success, status.failures)
@@ -46,17 +46,16 @@ impl Ledger for Database {
     }
 }
 
-/// A job of a name that no other test has.
+/// Returns a job with a unique name.
 pub fn job(what: &str) -> SingletonJob {
     SingletonJob::new(fresh(what)).expect("a valid name")
 }
 
-/// Runs the job with work that does nothing but succeed.
 pub fn run(job: &SingletonJob, conn: &mut DbConnection) -> Result<JobOutcome<()>, JobError> {
     job.run(conn, |_| Ok(()))
 }
 
-/// Runs a job that must be due, and returns what its closure was told.
+/// Runs the job, asserts that it was due, and returns the [`JobRun`] that its closure received.
 #[track_caller]
 pub fn assert_runs(job: &SingletonJob, conn: &mut DbConnection) -> JobRun {
     match job.run_with(conn, |_, run| Ok::<_, JobError>(run)) {
@@ -75,13 +74,12 @@ pub fn during_run(job: &SingletonJob, database: &Database, meanwhile: impl FnOnc
     assert_eq!(outcome.unwrap(), RAN);
 }
 
-/// Runs the job with work that fails.
 pub fn run_and_fail(job: &SingletonJob, conn: &mut DbConnection) {
     let failed = job.run(conn, |_| Err::<(), _>(JobError::from(diesel::result::Error::NotFound)));
     assert!(failed.is_err(), "{failed:?}");
 }
 
-/// As if its process had been killed: the session ends inside the work.
+/// Leaves an abandoned run in the ledger by killing the session while the closure runs.
 pub fn abandon(job: &SingletonJob, database: &Database) {
     let mut conn = database.connect();
     let (own, lock) = (id(&mut conn), job.lock_name_on(&mut conn).unwrap());
@@ -103,7 +101,7 @@ pub fn not_before(next: SystemTime) -> JobOutcome<()> {
 
 pub const NEVER_AGAIN: JobOutcome<()> = JobOutcome::NotDue { next: None };
 
-/// A busy machine may delay a ping by several seconds.
+/// The timeout can't be much shorter, because a busy machine may delay a ping by several seconds.
 pub const SHORT_WAIT_TIMEOUT: &str = "SET wait_timeout = 10";
 
 /// Returns once the server has ended an idle session with a longer timeout than [`SHORT_WAIT_TIMEOUT`].
@@ -114,14 +112,15 @@ pub fn outlast_wait_timeout() {
     assert_eq!(get_lock(&mut connect(), &name, PATIENCE.as_secs() as u32), Some(1));
 }
 
-/// A midnight in 2030, in UTC.
+/// A midnight (UTC) in 2030, as the time since the Unix epoch. Tests set the server's clock relative to this time.
 const MIDNIGHT: Duration = Duration::from_secs(1_900_022_400);
 
+/// Returns the time that is `after` past [`MIDNIGHT`].
 pub fn time(after: Duration) -> SystemTime {
     SystemTime::UNIX_EPOCH + MIDNIGHT + after
 }
 
-/// Sets this session's clock to so long after [`MIDNIGHT`].
+/// Sets the session's clock to `after` past [`MIDNIGHT`], and returns that time.
 pub fn set_clock(conn: &mut DbConnection, after: Duration) -> SystemTime {
     conn.batch_execute(&clock_at(after)).expect("the session's clock");
     time(after)

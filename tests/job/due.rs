@@ -1,4 +1,4 @@
-//! When a job runs, and when it does not.
+//! Tests when a job with an interval or a key is due.
 
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ fn an_abandoned_run_is_due_again_after_the_configured_time() {
     let mut conn = database.connect();
     let next = database.status(&job).started + HOUR;
     assert_eq!(run(&job, &mut conn).unwrap(), not_before(next));
-    // By then the clock is far beyond.
+    // `set_clock` moves the clock to 2030, long after the retry delay has passed.
     set_clock(&mut conn, HOUR);
     assert_eq!(run(&job, &mut conn).unwrap(), RAN);
 }
@@ -118,7 +118,7 @@ fn a_job_that_runs_elsewhere_is_busy_and_reports_the_holder() {
     assert_eq!(holder.connection_id, elsewhere);
 }
 
-/// Their rows are new, and lie next to each other.
+/// The jobs insert adjacent rows into the ledger, so their row locks could conflict.
 #[test]
 fn jobs_with_different_names_run_concurrently_without_conflicts() {
     let database = database_with_ledger();

@@ -1,4 +1,4 @@
-//! Whichever statement of a job fails, the result agrees with the tables, and the lock is free.
+//! Makes each statement of a job fail in turn, and tests that the result matches the tables and the lock is released.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn a_run_is_recorded_before_its_closure_and_a_success_together_with_its_writes()
             });
             refusal.finish(&mut conn);
             assert_free_soon(job.name().as_str());
-            // The next user of the connection would commit what was left open.
+            // Commit, as the connection's next user would, to reveal any writes that the job left uncommitted.
             let _ = conn.batch_execute("COMMIT");
             let has_succeeded = matches!(state(), Some(JobState::Succeeded { .. }));
             let rows = format!("SELECT COUNT(*) AS number FROM written WHERE job = '{}'", job.name());

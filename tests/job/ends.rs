@@ -1,4 +1,4 @@
-//! What becomes of a run: its value, its error, its panic, and what the ledger says of it.
+//! Tests what a job returns and records when its closure succeeds, fails or panics.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -28,7 +28,6 @@ fn recorded_error(database: &Database, job: &SingletonJob) -> String {
     }
 }
 
-/// An error that belongs to nobody else.
 #[derive(Debug, thiserror::Error)]
 enum AppError {
     #[error("no paper in tray {0}")]
@@ -85,7 +84,7 @@ fn a_panic_is_recorded_as_a_failure_and_propagates() {
     assert_eq!(run(&job, &mut conn).unwrap(), RAN, "on the same connection");
 }
 
-/// Before that, it would show as abandoned to the next one.
+/// If the lock were released before the end is recorded, the next caller would see the run as abandoned.
 #[test]
 fn the_lock_is_held_until_the_end_is_recorded() {
     let database = database_with_ledger();
@@ -162,7 +161,7 @@ fn the_closures_error_takes_precedence_over_a_ledger_error() {
     assert!(matches!(outcome, Err(AppError::NoPaper(3))), "{outcome:?}");
 }
 
-/// The ledger's row is locked, so that the statement lasts until it is killed.
+/// Another session locks the job's row, so that the job's `UPDATE` blocks until the test kills it.
 #[test]
 fn the_end_of_a_run_is_recorded_although_its_update_is_killed() {
     let database = database_with_ledger();
@@ -183,7 +182,7 @@ fn the_end_of_a_run_is_recorded_although_its_update_is_killed() {
     assert!(matches!(database.status(&job).state, JobState::Succeeded { .. }));
 }
 
-/// An error whose text can't be told, in one way or the other.
+/// An error whose `Display` implementation fails, panics or writes nothing.
 #[derive(Debug)]
 enum UnprintableError {
     Fails,
@@ -209,7 +208,7 @@ impl From<JobError> for UnprintableError {
     }
 }
 
-/// Otherwise the job would be due at once.
+/// If the failure were not recorded, the run would count as abandoned and the job would be due again at once.
 #[test]
 fn an_error_that_cannot_be_formatted_is_recorded_as_a_failure_and_returned() {
     let database = database_with_ledger();

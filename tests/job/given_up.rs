@@ -1,4 +1,4 @@
-//! How the owner of a job learns that it has had its last attempt.
+//! Tests how a job reports that it is given up, which means that it has used all of its attempts.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, SingletonJob, read_ledger};

@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the statements of the ledger.
+//! Tests jobs whose ledger statements are interrupted by `KILL QUERY`.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -21,7 +21,7 @@ use crate::database::*;
 
 const TIMES: [u32; 3] = [1, 2, 9];
 
-/// Of the ledger: what is read, the start, the end, and each commit.
+/// Substrings of the statements that read the ledger, record a run's start, record its end, and commit.
 const STATEMENTS: [&str; 4] =
     ["FROM named_lock_ledger", "INSERT INTO named_lock_ledger", "UPDATE named_lock_ledger", "COMMIT"];
 
@@ -52,7 +52,7 @@ fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
 fn the_end_of_a_run_is_recorded_although_its_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
     let (proxy, mut conn) = connect_through_proxy(&database);
-    // Of a failure, also its `ROLLBACK` and the query whose row it is.
+    // To record a failure, the job also reads the ledger to check that the row belongs to its session, and rolls back.
     let failure_statements = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
     for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &failure_statements)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
@@ -73,8 +73,8 @@ fn the_end_of_a_run_is_recorded_although_its_statements_are_interrupted_repeated
     }
 }
 
-/// Diesel sends no second `ROLLBACK`. What the work wrote is undone before its end is recorded, and so is what it wrote
-/// afterwards.
+/// Diesel does not retry an interrupted `ROLLBACK`, so the closure's transaction stays open. Before the job records the
+/// end of the run, it must roll back that transaction, including anything that the closure wrote afterwards.
 #[test]
 fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
     let database = database_with_ledger();
@@ -101,7 +101,8 @@ fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
     }
 }
 
-/// Also if the query which table is missing would get a wrong result.
+/// The proxy interrupts every statement that names the table. That would include a query that checks whether the table
+/// exists.
 #[test]
 fn a_ledger_is_not_reported_as_missing_if_every_read_is_interrupted() {
     let database = database_with_ledger();
@@ -127,8 +128,8 @@ fn status_succeeds_although_its_queries_are_interrupted_repeatedly() {
     }
 }
 
-/// Real ones, at any moment. What interrupts the lock itself is an error, after which no run may be missing or too
-/// many.
+/// This test sends real `KILL QUERY` statements at arbitrary moments. A run may fail if a lock statement is
+/// interrupted, but a run that succeeds must be recorded exactly once.
 #[test]
 fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
     let database = database_with_ledger();
@@ -150,7 +151,7 @@ fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
                     assert!(matches!(last.state, JobState::Succeeded { .. }), "{last:?}");
                     assert_eq!(last.runs, 1, "{last:?}");
                     ran += 1;
-                    // An empty response would be a run that never was.
+                    // If an interrupted query returned no rows, `status` would wrongly report that the job never ran.
                     let seen = job.status(&mut conn).map(|last| last.is_some());
                     assert!(matches!(seen, Ok(true) | Err(JobError::Ledger { .. })), "{seen:?}");
                     let second = run(&job, &mut conn);
@@ -159,7 +160,7 @@ fn under_repeated_kill_query_every_reported_run_is_in_the_ledger() {
                 Err(error @ (JobError::NotRecorded { .. } | JobError::NoLedger { .. })) => panic!("{error}"),
                 Err(_) => {
                     failed += 1;
-                    // One that was interrupted in its acquire may have been killed.
+                    // The session may have been killed after an interrupted attempt to acquire the lock.
                     if !is_alive(own.load(Ordering::Relaxed)) {
                         conn = database.connect();
                         interruptions.also_on(&mut conn);
@@ -213,7 +214,8 @@ fn a_run_returns_not_recorded_if_every_attempt_to_commit_is_interrupted() {
     assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{outcome:?}");
 }
 
-/// Otherwise each call would count the interval from its own time, and the job would wait for the clock to catch up.
+/// If the job ignored this error, each call would restart the interval from the current time. The job would then not
+/// run until the clock had caught up with the last run.
 #[test]
 fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
     let database = database_with_ledger();
@@ -226,12 +228,13 @@ fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
     assert!(matches!(outcome, Err(JobError::Ledger { .. })), "{outcome:?}");
 }
 
-/// The session's transaction has read the ledger before, and does not see the other run until it is committed.
+/// The session has an open transaction that has already read the ledger. Until that transaction is committed, its
+/// snapshot hides the other host's run.
 #[test]
 fn a_run_that_another_host_finished_just_before_the_lock_is_not_repeated_although_commits_fail() {
     let database = database_with_ledger();
-    // The statements fail from the first one, or from the commit after the read, until the lock. Some commits under
-    // the lock may fail, too.
+    // All statements fail from number `first_to_fail` until `GET_LOCK`. Number 3 is the commit that follows the read of
+    // the ledger. Once the lock is held, another `commits_under_lock` commits fail.
     for (first_to_fail, commits_under_lock) in [(1, 0), (3, 0), (3, ATTEMPTS)] {
         let (job, (proxy, mut conn)) = (job("stale").once_for("key"), connect_through_proxy(&database));
         conn.batch_execute("SET autocommit = 0; SELECT * FROM named_lock_ledger").unwrap();

@@ -1,4 +1,4 @@
-//! Many keys on several machines, with a lock for each key or one for all.
+//! Tests jobs that run many keys on several machines, with and without `lock_per_key`.
 
 use std::{
     sync::{Mutex, mpsc},
@@ -12,7 +12,7 @@ use testkit::{hooks::*, world::*};
 
 use crate::database::*;
 
-/// Each machine goes through the same keys once.
+/// Starts a thread for each of `machines`, which tries every key in `0..keys`. Asserts that each key ran exactly once.
 fn assert_each_key_runs_once(machines: [&SingletonJob; 3], keys: u64) {
     let (database, done) = (database_with_ledger(), Mutex::new(Vec::new()));
     let run_all_keys = |job: &SingletonJob| {
@@ -79,7 +79,8 @@ fn a_running_key_is_busy_whichever_lock_each_machine_uses() {
     }
 }
 
-/// It would otherwise wait for the job's lock, for ten seconds.
+/// A caller with `lock_per_key` must detect the running key first. Otherwise it would wait ten seconds for the job's
+/// lock.
 #[test]
 fn a_key_that_runs_under_the_job_lock_is_reported_as_busy_without_waiting() {
     let (database, shared) = (database_with_ledger(), job("no_wait").once_for(1));

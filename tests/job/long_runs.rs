@@ -1,4 +1,4 @@
-//! Runs that outlast `wait_timeout`, and hosts that vanish.
+//! Tests runs that last longer than `wait_timeout` or the idle limit, and hosts that become unreachable during a run.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use testkit::{backend::DbConnection, logged::logged, proxy::Proxy, world::*};
 
 use crate::database::*;
 
-/// The limit also applies between the statements before the closure, which a busy machine may delay by several seconds.
+/// The idle limit also applies between the statements that the job sends before its closure starts. A busy machine may
+/// delay those by several seconds, so the limit can't be much shorter.
 const IDLE_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
@@ -68,7 +69,8 @@ fn if_the_closure_exceeds_the_idle_limit_the_error_names_the_limit_and_the_fix()
     assert!(matches!(error.into(), JobError::Lock(NamedLockError::Lost { .. })));
 }
 
-/// The closure's own error takes precedence, and only says that the connection is gone.
+/// The caller gets the closure's error, which only says that the connection is gone. So the idle limit has to be named
+/// in the log.
 #[test]
 fn the_log_names_the_idle_limit_if_the_next_statement_of_the_closure_fails() {
     let (database, job) = (database_with_ledger(), job("idle_failed").once_per(DAY).idle_limit(IDLE_LIMIT));

@@ -1,4 +1,4 @@
-//! A lock that was lost during the work.
+//! Tests runs that lose their lock while the closure runs, and which errors count as transient.
 
 use diesel::{connection::SimpleConnection, r2d2::Pool};
 use diesel_named_lock::{
@@ -37,7 +37,8 @@ fn a_run_that_releases_its_lock_by_hand_is_an_error_and_shows_as_failed() {
     assert!(matches!(&state, JobState::Failed { error, .. } if error.contains("was lost")), "{state:?}");
 }
 
-/// The second one sees the first as abandoned, which is all that the server can tell.
+/// Once the first run has lost its lock, the second caller can't distinguish it from an abandoned run, and so runs the
+/// job.
 #[test]
 fn a_run_that_lost_its_lock_does_not_overwrite_the_record_of_a_later_run() {
     let database = database_with_ledger();
@@ -85,7 +86,7 @@ fn a_pool_replaces_the_connection_of_a_run_whose_session_is_killed() {
     assert_eq!(again.unwrap(), RAN);
 }
 
-/// Without the job's lock, a machine without a lock per key may have started the same key.
+/// Once the job's lock is lost, a machine that doesn't use `lock_per_key` may have started the same key.
 #[test]
 fn a_key_does_not_run_if_the_lock_of_its_job_was_lost_during_the_start() {
     let database = database_with_ledger();

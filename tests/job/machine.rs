@@ -1,4 +1,4 @@
-//! A machine: another process, which runs a job when it is told to.
+//! Simulates a machine with a child process, which runs a job when the test signals it.
 
 use std::{thread, time::Duration};
 
@@ -11,7 +11,8 @@ use testkit::{
 
 use crate::database::*;
 
-/// Starts one that is connected, and ready to go. It will run the job hourly, with work that lasts so long.
+/// Starts a child process and waits until it has connected. After [`Child::go`], the child tries to run `job` with an
+/// interval of one hour and a closure that sleeps for `work`.
 pub fn start_machine(database: &Database, job: &SingletonJob, work: Duration) -> Child {
     start_machine_at(&database.url, job, work)
 }
@@ -23,7 +24,8 @@ pub fn start_machine_at(url: &str, job: &SingletonJob, work: Duration) -> Child 
     machine
 }
 
-/// Lets them continue one after the other, and returns their outcomes. The first one runs the job.
+/// Lets each machine try the job in turn, and returns the lines that they print. The first machine is expected to run
+/// the job, so it prints two lines.
 pub fn run_one_by_one(machines: &mut [Child]) -> Vec<String> {
     let mut output = Vec::new();
     for machine in machines {
@@ -36,7 +38,7 @@ pub fn run_one_by_one(machines: &mut [Child]) -> Vec<String> {
     output
 }
 
-/// The part of a machine, if this process is one.
+/// If [`start_machine`] started this process, tries to run the job and prints the outcome. Otherwise returns `None`.
 pub fn run_if_child_process() -> Option<()> {
     let arguments = child::arguments()?;
     let [url, name, work] = &arguments[..] else { panic!("three arguments: {arguments:?}") };

@@ -1,5 +1,5 @@
-//! Singleton jobs on a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of
-//! `DATABASE_URL`.
+//! Tests singleton jobs on a real server. Choose the server with `TEST_SERVER=mariadb` (the default),
+//! `TEST_SERVER=mysql` or `DATABASE_URL`.
 
 mod backfills;
 mod bad_input;

@@ -1,4 +1,4 @@
-//! Making a job due, and removing old keys.
+//! Tests `make_due` and `remove_keys_older_than`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The monitor of the guide, for other tests to use.
+//! A copy of the monitoring function in `docs/jobs.md`, for other tests to use.
 
 use std::time::Duration;
 

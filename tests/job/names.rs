@@ -1,4 +1,4 @@
-//! A job and a key are their bytes.
+//! Tests that job names and keys are compared byte by byte, and that a job's lock has the job's name.
 
 use diesel_named_lock::{
     LockName,
@@ -9,7 +9,7 @@ use testkit::world::*;
 
 use crate::database::*;
 
-/// Names that some collation treats as one.
+/// Names that are equal under some collations.
 const ALIKE: [&str; 6] = ["report", "Report", "réport", "report ", "report\u{a0}", "re\u{301}port"];
 
 #[test]
@@ -46,7 +46,6 @@ fn the_longest_names_and_keys_fit() {
     assert_eq!(run(&job, &mut conn).unwrap(), NEVER_AGAIN);
 }
 
-/// Another program, which takes the same name, is kept out.
 #[test]
 fn a_job_is_busy_while_another_program_holds_the_lock_of_the_same_name() {
     let (database, job) = (database_with_ledger(), job("lock").at_most_every(HOUR));

@@ -1,5 +1,7 @@
-//! Jobs on async connections. All in runtimes of several threads: else, at the end of a test, a connection that was
-//! dropped is not closed before `DROP DATABASE` waits for its transaction.
+//! Tests jobs on async connections.
+//!
+//! All tests use a multi-threaded runtime. With a single thread, a dropped connection would still be open at the end of
+//! the test, and `DROP DATABASE` would wait for its transaction.
 
 use std::{
     fmt,
@@ -35,12 +37,11 @@ fn hourly(what: &str) -> SingletonJob {
     SingletonJob::new(fresh(what)).expect("a valid name").at_most_every(HOUR)
 }
 
-/// Runs the job with work that does nothing but succeed.
 async fn run<C: NamedLockConnection<Db>>(job: &SingletonJob, conn: &mut C) -> Result<JobOutcome<()>, JobError> {
     job.run(conn, async |_| Ok(())).await
 }
 
-/// The last run, as a session of the blocking world sees it.
+/// Reads the job's status on a new blocking connection.
 fn last_run(database: &Database, job: &SingletonJob) -> JobStatus {
     job::SingletonJob::from(job.clone()).status(&mut database.connect()).expect("the ledger").expect("a run")
 }
@@ -98,7 +99,6 @@ async fn a_key_is_retried_after_a_failure_but_not_after_a_success() {
     assert_eq!(run(&job, &mut conn).await.unwrap(), JobOutcome::NotDue { next: None });
 }
 
-/// An error that belongs to nobody else.
 #[derive(Debug, PartialEq)]
 struct NoPaper;
 
@@ -302,7 +302,7 @@ async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successfu
         let refused = run(&job, &mut conn).await;
         assert!(matches!(refused, Err(JobError::Lock(NamedLockError::Broken { .. }))), "{refused:?}");
         drop(conn);
-        // What was sent is executed before the session is gone, or never.
+        // The server may still execute a statement that was already sent, so wait until the session has ended.
         wait_until("the session to be gone", || !is_alive(own));
         let state = job_state(&database, &job);
         match &state {
@@ -318,7 +318,6 @@ async fn a_run_that_is_dropped_at_any_await_is_unrecorded_abandoned_or_successfu
     assert!(seen.iter().all(|times| *times > 0), "no run, abandoned, succeeded: {seen:?}");
 }
 
-/// The application drops a query of its own in the closure, and continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_whose_closure_cancels_a_query_is_lost_and_shows_as_abandoned() {
     let (database, job) = (database_with_ledger(), hourly("out_of_step"));
@@ -347,7 +346,7 @@ struct Counter {
     value: String,
 }
 
-/// By the server's own counters: statements executed and prepared.
+/// Returns how many statements this session has executed or prepared, according to the server's counters.
 async fn round_trips(conn: &mut AsyncDbConnection) -> u64 {
     let query = sql_query("SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_stmt_prepare')");
     let rows: Vec<Counter> = query.load(conn).await.unwrap();
@@ -477,7 +476,7 @@ async fn run_within_can_be_spawned_and_frees_its_lock_if_it_is_dropped() {
     assert_eq!(outcome.unwrap(), Ok(JobOutcome::Ran(last_run(&database, &job).connection_id.get())));
 }
 
-/// The recipe of the guide.
+/// `docs/jobs.md` recommends this combination of `spawn_blocking` and `block_on`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_async_function_runs_as_a_job_on_a_blocking_connection() {
     let (database, job) = (database_with_ledger(), job::SingletonJob::from(hourly("bridged")));
@@ -488,7 +487,8 @@ async fn an_async_function_runs_as_a_job_on_a_blocking_connection() {
     assert_eq!(outcome.await.unwrap(), Ok(JobOutcome::Ran(7)));
 }
 
-/// A pool that ignores the mark has only its test at checkout.
+/// Some pools ignore that a connection is marked as broken. Such a pool can only detect the problem with its ping at
+/// checkout.
 #[cfg(feature = "bb8")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() {
@@ -502,7 +502,7 @@ async fn dropping_a_run_before_it_acquires_the_lock_makes_the_pools_ping_fail() 
         if polled(polls, run(&job, &mut conn)).await.is_some() {
             break;
         }
-        // The ping of diesel-async 0.9 does not check its result, so the first one may accept the job's response.
+        // The ping of diesel-async 0.9 does not check its result, so the first ping may accept the job's response.
         assert!(conn.ping(&Verified).await.and(conn.ping(&Verified).await).is_err(), "after {polls} polls");
     }
 }

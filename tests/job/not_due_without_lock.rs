@@ -1,4 +1,4 @@
-//! A job that is not due takes no lock; but only if the ledger would say the same under the lock.
+//! Tests that a job which is not due skips acquiring its lock, but only if the result would be the same with the lock.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{
@@ -10,7 +10,6 @@ use testkit::{backend::DbConnection, world::*};
 
 use crate::{cost::count_round_trips, database::*};
 
-/// A job that has just run, for the hour.
 fn finished_hourly_job(database: &Database) -> SingletonJob {
     let job = job("done").at_most_every(HOUR);
     assert_eq!(run(&job, &mut database.connect()).unwrap(), RAN);
@@ -57,7 +56,6 @@ fn a_job_that_is_not_due_is_refused_inside_a_transaction_and_does_not_commit_it(
     assert_eq!(number(&mut conn, "SELECT COUNT(*) AS number FROM written"), Some(0));
 }
 
-/// In the transaction, the row would still be there.
 #[test]
 fn a_job_whose_row_was_deleted_runs_although_a_raw_transaction_still_sees_the_row() {
     let database = database_with_ledger();
@@ -75,7 +73,7 @@ fn a_job_whose_row_was_deleted_runs_although_a_raw_transaction_still_sees_the_ro
     }
 }
 
-/// Until its end is committed, it may still be undone.
+/// A run must count as running until its end is committed, because the end could still be rolled back.
 #[test]
 fn a_run_whose_end_is_written_but_not_committed_is_busy() {
     let database = database_with_ledger();
@@ -97,7 +95,7 @@ fn a_run_whose_end_is_written_but_not_committed_is_busy() {
     }
 }
 
-/// Three for the look, and four under the lock.
+/// The check without the lock takes three round trips, and repeating it under the lock takes four more.
 #[test]
 fn a_read_uncommitted_session_checks_the_ledger_under_the_lock() {
     let database = database_with_ledger();
@@ -108,7 +106,7 @@ fn a_read_uncommitted_session_checks_the_ledger_under_the_lock() {
     assert_eq!(count_round_trips(&mut conn, assert_not_due), 7);
 }
 
-/// Whether it still runs, only the lock can tell.
+/// If the ledger has no end for a run, only the lock shows whether that run is still in progress.
 #[test]
 fn after_a_run_that_never_ended_the_job_is_checked_under_the_lock() {
     let database = database_with_ledger();

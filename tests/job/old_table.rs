@@ -1,4 +1,5 @@
-//! The ledger before its upgrade. `tests/install` runs an old release beside the upgraded one.
+//! Tests jobs on the ledger table of older releases, before and after its upgrade. `tests/install` also runs an old
+//! release against the upgraded table.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, SingletonJob, read_ledger};
@@ -70,7 +71,8 @@ fn a_run_during_which_the_table_is_upgraded_counts_for_its_period_and_as_the_las
     assert_eq!(database.health(&job), (Some(success), 1));
 }
 
-/// MySQL 5.7 ignores constraints, as the guide on upgrading says.
+/// A `CHECK` constraint refuses the old release's `UPDATE`. MySQL 5.7 ignores such constraints, as `docs/upgrading.md`
+/// warns.
 #[test]
 fn an_old_release_cannot_start_a_key_while_it_runs_under_its_own_lock() {
     let (database, job) = (database_with_ledger(), job("constraint").once_for(1).lock_per_key());

@@ -1,4 +1,4 @@
-//! The same job in several databases of one server.
+//! Tests `per_database`, with which the same job runs independently in several databases of one server.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{
@@ -29,7 +29,8 @@ fn a_running_job_is_busy_only_in_its_own_database() {
     }
 }
 
-/// Every later release must use the same names.
+/// Processes of different releases exclude each other only if they use the same lock names, so these names must never
+/// change.
 #[test]
 fn the_names_of_the_locks_are_fixed() {
     let (database, job) = (database(), SingletonJob::new("report").unwrap());

@@ -1,4 +1,4 @@
-//! One successful run in each fixed period.
+//! Tests `once_per`, which allows one successful run in each fixed period.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -48,8 +48,8 @@ fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     }
 }
 
-/// On the real clock. The call is as early as the tolerance allows, so that it outlasts an idle limit which is long
-/// enough for a busy machine.
+/// This test uses the real clock. It calls the job ten seconds before the period starts, which is the most that a job
+/// will wait. The wait then exceeds the idle limit of eight seconds, which can't be much shorter on a busy machine.
 #[test]
 fn an_early_call_waits_for_the_boundary() {
     let database = database_with_ledger();
@@ -66,7 +66,7 @@ fn an_early_call_waits_for_the_boundary() {
 fn after_a_change_of_the_offset_the_next_run_is_in_the_next_night() {
     let database = database_with_ledger();
     let mut conn = database.connect();
-    // The old offset, the hour of the last run, the new offset, and the hour of the next run.
+    // Each case lists the old offset, the last run, the new offset and the next run, all in hours.
     for hours in
         [[2, 2, 3, 27], [3, 3, 2, 26], [2, 13, 5, 29], [23, 23, 1, 49], [1, 1, 23, 23], [2, 2, 14, 38], [14, 14, 2, 26]]
     {
@@ -153,7 +153,7 @@ fn an_early_call_is_due_within_a_tenth_of_the_period_but_at_most_ten_seconds() {
         assert_runs(&job, &mut conn);
         set_clock(&mut conn, period - tolerance - SECOND / 1000);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(period)));
-        // Only a job that is due tries to get its lock.
+        // Only a job that is due tries to acquire its lock, so `Busy` shows that the job is due.
         let _held = hold_elsewhere(job.name().as_str());
         set_clock(&mut conn, period - tolerance);
         assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));
@@ -185,7 +185,8 @@ fn a_run_that_ends_in_the_next_period_does_not_count_for_it() {
     assert_eq!(assert_runs(&job, &mut conn).period.unwrap().start, time(2 * HOUR));
 }
 
-/// On the real clock, such short periods often end between the decision to run and the record of the start.
+/// This test uses the real clock, so a period of one millisecond often ends after the job has decided to run and before
+/// it records the start.
 #[test]
 fn the_recorded_start_is_within_the_period_that_the_closure_received() {
     let database = database_with_ledger();

@@ -1,4 +1,4 @@
-//! Several machines.
+//! Tests one job on several machines, each of which is simulated by a child process.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const WORK: Duration = Duration::from_millis(100);
 
-/// A process that [`start_machine`] started runs this test to be a machine.
+/// This test is also the entry point of the child processes that [`start_machine`] starts.
 #[test]
 fn a_single_machine_runs_its_job() {
     if run_if_child_process().is_some() {
@@ -37,7 +37,7 @@ fn only_one_of_three_simultaneous_machines_runs_the_job() {
     assert_eq!(database.status(&job).runs, 1);
 }
 
-/// Mutual exclusion alone would run it three times here.
+/// The calls don't overlap, so a lock without the ledger would let the job run three times.
 #[test]
 fn only_the_first_of_three_consecutive_machines_runs_the_job() {
     let (database, job) = (database_with_ledger(), job("in_turn"));

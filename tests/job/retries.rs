@@ -1,4 +1,4 @@
-//! Retries with backoff and a maximum, and the count of failures.
+//! Tests `retry_backoff`, `max_attempts` and the count of failures.
 
 use diesel::result::Error::NotFound;
 use diesel_named_lock::job::{JobOutcome, SingletonJob, read_ledger, server_time};
@@ -6,7 +6,8 @@ use testkit::failing::*;
 
 use crate::database::*;
 
-/// Three machines ask each minute for a job that always fails. Returns the minute and the number of each attempt.
+/// Simulates three machines that call `job` once a minute with a closure that always fails. Returns the minute and the
+/// attempt number of each run.
 fn attempts(job: &SingletonJob, minutes: u32) -> Vec<(u32, u64)> {
     let database = database_with_ledger();
     let (mut machines, mut attempts) = ([(); 3].map(|()| database.connect()), Vec::new());

@@ -1,4 +1,4 @@
-//! Sessions whose settings are not the usual ones.
+//! Tests jobs in sessions with unusual settings or an open transaction.
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, SingletonJob};
@@ -27,7 +27,6 @@ const SETTINGS: [&str; 17] = [
     "SET completion_type = 'CHAIN'",
 ];
 
-/// Those of MariaDB only.
 const SETTINGS_OF_MARIADB: [&str; 2] =
     ["SET sql_mode = 'EMPTY_STRING_IS_NULL'", "SET /*M!100618 innodb_snapshot_isolation = 1, */ autocommit = 0"];
 
@@ -35,7 +34,7 @@ fn settings() -> impl Iterator<Item = &'static str> {
     SETTINGS.into_iter().chain(SETTINGS_OF_MARIADB.into_iter().filter(|_| !is_mysql()))
 }
 
-/// With a name, a key and an error that `latin1` can't hold.
+/// The job's name, key and error text all contain characters that `latin1` can't encode.
 #[test]
 fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
     const ERROR: &str = "kein Papier in Fach é店🔒";
@@ -67,7 +66,7 @@ fn session_settings_do_not_change_how_a_job_runs_or_is_recorded() {
     }
 }
 
-/// What is not recorded would be taken for abandoned, and be due at once.
+/// If the failure were not recorded, the run would count as abandoned and the job would be due again at once.
 #[test]
 fn a_failure_is_recorded_even_if_the_sessions_character_set_cannot_encode_its_text() {
     let (database, job) = (database_with_ledger(), job("keeps").at_most_every(HOUR).no_retry_after_failure());
@@ -79,7 +78,6 @@ fn a_failure_is_recorded_even_if_the_sessions_character_set_cannot_encode_its_te
     assert!(matches!(second, JobOutcome::NotDue { .. }), "{second:?}");
 }
 
-/// As of whose beginning it would seem that the job has not run.
 #[test]
 fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction() {
     let database = database_with_ledger();
@@ -97,7 +95,7 @@ fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction(
     }
 }
 
-/// They would deadlock, where each keeps what it has locked.
+/// A test transaction never commits, so it keeps its row locks. Two jobs would deadlock if their row locks conflicted.
 #[test]
 fn jobs_in_test_transactions_do_not_wait_for_each_other() {
     let database = database_with_ledger();
@@ -113,7 +111,7 @@ fn jobs_in_test_transactions_do_not_wait_for_each_other() {
     }
 }
 
-/// The server would leave out every row.
+/// With `sql_select_limit = 0`, a query returns no rows unless it has its own `LIMIT`.
 #[test]
 fn status_works_with_sql_select_limit_zero() {
     let (database, job) = (database_with_ledger(), job("no_rows").at_most_every(HOUR));

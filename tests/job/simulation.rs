@@ -1,5 +1,6 @@
-//! A nightly job runs for 90 days in two databases, on blocking and async hosts, with skewed clocks, outages, failures,
-//! killed runs, backfills and changes of its offset. `JOB_SEED` chooses another history.
+//! Simulates a nightly job for up to 90 days, in two databases and on both blocking and async hosts. The simulation
+//! includes skewed clocks, outages, failures, killed runs, backfills and changes of the job's offset. Set `JOB_SEED` to
+//! get a different sequence of events.
 
 use std::{
     env, thread,
@@ -60,7 +61,7 @@ impl Host {
         }
     }
 
-    /// The host's timer fires when the server's clock shows `at`. If the job runs, it ends with `end`.
+    /// Calls the job with the server's clock set to `at`. If the job runs, `end` decides how the run ends.
     fn fire(&mut self, database: &Database, job: &SingletonJob, at: Duration, end: End) -> Option<JobRun> {
         let (fired, mut ran) = (Instant::now(), None);
         let outcome = self.run(job, at, |run| {
@@ -85,6 +86,7 @@ impl Host {
     }
 }
 
+/// One database, and the hosts that run the job in it.
 struct Site {
     hosts: [Host; 3],
     database: Database,
@@ -92,8 +94,8 @@ struct Site {
 }
 
 impl Site {
-    /// The hosts that are up fire together, some early and some late. Unless all are down, returns their runs and how
-    /// these had to end.
+    /// Calls the job concurrently on a random subset of the hosts, each slightly before or after `at`. Returns the runs
+    /// that took place and the [`End`] that was chosen for them, or `None` if the subset was empty.
     fn tick(&mut self, job: &SingletonJob, at: Duration) -> Option<(Vec<JobRun>, End)> {
         let Self { hosts, database, random } = self;
         let end = random.choice([End::Success, End::Success, End::Failure, End::Killed]).unwrap();
@@ -101,7 +103,7 @@ impl Site {
         random.shuffle(hosts);
         let runs = thread::scope(|scope| {
             let threads = Vec::from_iter(hosts[..up].iter_mut().map(|host| {
-                // An early host waits in real time, so it is only a little early.
+                // A host that calls early waits in real time for the period to start, so keep that wait short.
                 let at = if random.bool() { at - SECOND / 20 } else { at + random.u32(0..10) * SECOND };
                 scope.spawn(move || host.fire(database, job, at, end))
             }));
@@ -110,7 +112,8 @@ impl Site {
         (up > 0).then_some((runs, end))
     }
 
-    /// Returns the alarm that the key must raise.
+    /// Tries to run the job for a new key, with a single attempt. If that attempt fails, returns the alarm that the
+    /// monitor must raise.
     fn backfill(&mut self, job: &SingletonJob, at: Duration) -> Option<String> {
         let key = format!("{:08}", at.as_secs());
         let job = job.clone().once_for(&key).max_attempts(1);

@@ -1,4 +1,4 @@
-//! The state of a job, read without running it.
+//! Tests `SingletonJob::status`, which reads a job's state without running it.
 
 use diesel::{
     Connection,
@@ -73,7 +73,8 @@ fn the_status_without_a_key_shows_the_last_run_for_any_key() {
     assert_eq!(a.runs, 1);
 }
 
-/// As one does that looks whether the job is due.
+/// Holding the lock doesn't imply running the job. For example, a caller also holds the lock while it checks whether
+/// the job is due.
 #[test]
 fn an_abandoned_run_stays_abandoned_while_another_session_holds_the_lock() {
     let database = database_with_ledger();
@@ -84,7 +85,7 @@ fn an_abandoned_run_stays_abandoned_while_another_session_holds_the_lock() {
     drop(elsewhere);
 }
 
-/// Sessions have the same ids again after a restart of the server.
+/// Connection ids are reused after a server restart.
 #[test]
 fn an_abandoned_run_stays_abandoned_while_a_session_with_the_same_id_runs_another_key() {
     let database = database_with_ledger();
@@ -96,7 +97,8 @@ fn an_abandoned_run_stays_abandoned_while_a_session_with_the_same_id_runs_anothe
     assert_eq!(inside.unwrap(), JobOutcome::Ran([JobState::Abandoned, JobState::Running]));
 }
 
-/// Here between two looks; on a server also within one, since the row is older than what is said of the lock.
+/// `status` reads the job's row and then checks the lock, so a run that ends in between looks abandoned at first. The
+/// hook records the end of the run right after the first query.
 #[test]
 fn a_run_that_ends_while_its_status_is_read_is_not_reported_as_abandoned() {
     let database = database_with_ledger();

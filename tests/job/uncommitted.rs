@@ -1,4 +1,4 @@
-//! What raw SQL leaves uncommitted, and sessions without autocommit.
+//! Tests jobs in sessions without autocommit, and what happens to writes that raw SQL leaves uncommitted.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -56,7 +56,7 @@ fn on_a_server_without_autocommit_only_one_of_three_machines_runs_the_job() {
     assert_eq!(run_one_by_one(&mut machines), ["working", "ran", "not due", "not due"]);
 }
 
-/// Rows that stay locked would let the other one wait until `innodb_lock_wait_timeout`.
+/// If the first session kept a row locked, the second session's run would block until `innodb_lock_wait_timeout`.
 #[test]
 fn a_session_without_autocommit_locks_no_row_of_the_ledger_when_the_job_is_not_due() {
     let (database, job) = (database_with_ledger(), job("not_due"));
@@ -118,8 +118,8 @@ fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_rec
     }
 }
 
-/// Another session keeps the ledger's row locked. The next `BEGIN` on the connection would commit what the closure has
-/// written.
+/// The end can't be recorded because another session locks the job's row. If the job left the closure's transaction
+/// open, the next `BEGIN` on the connection would commit it.
 #[test]
 fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded() {
     let database = database_with_ledger();
@@ -136,12 +136,14 @@ fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded()
         assert_eq!(matches!(outcome, Err(JobError::NotRecorded { .. })), succeeds, "{outcome:?}");
         conn.transaction(|_| QueryResult::Ok(())).unwrap();
         assert_eq!(committed_rows(&database), Some(0), "{outcome:?}");
-        // The server may end a closed session only after the next round's wait for its row locks has timed out.
+        // Roll back explicitly. If we only closed the connection, its row locks might last until the next iteration has
+        // timed out waiting for them.
         other.batch_execute("ROLLBACK").unwrap();
     }
 }
 
-/// The ledger is not found in the other database, so the rollback before the record of the failure is never sent.
+/// The closure switches to a database without the ledger. Recording the failure therefore stops before it reaches its
+/// usual `ROLLBACK`.
 #[test]
 fn uncommitted_writes_are_rolled_back_if_a_panic_cannot_be_recorded() {
     let (database, job) = (database_with_ledger(), job("unrecorded").at_most_every(HOUR));
@@ -158,7 +160,8 @@ fn uncommitted_writes_are_rolled_back_if_a_panic_cannot_be_recorded() {
     assert_eq!(committed_rows(&database), Some(0));
 }
 
-/// An open transaction would block the next migration of the ledger, and all jobs behind that.
+/// An open transaction would block the next migration of the ledger table, and every job would then queue behind that
+/// migration.
 #[test]
 fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
     let (database, job) = (database_with_ledger(), job("idle").once_for(1).lock_per_key());
@@ -179,7 +182,8 @@ fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
     });
 }
 
-/// What was written before is gone. On a server of its own, since all others wait for the backup, too.
+/// The failed commit loses the application's earlier writes, so the job must report it. The test needs its own server
+/// because `FLUSH TABLES WITH READ LOCK` would block all other tests.
 #[test]
 fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
     let server = Server::start(server().product()).expect("a server");
@@ -204,7 +208,6 @@ fn an_open_raw_transaction_is_committed_before_the_closure_starts() {
     assert_eq!(outcome.unwrap(), JobOutcome::Ran((Some(1), JobState::Running)));
 }
 
-/// Not that connection's own transaction: the closure has swapped it in.
 #[test]
 fn a_failed_run_does_not_roll_back_a_connection_that_the_closure_swapped_in() {
     let (database, job) = (database_with_ledger(), job("swapped_in").at_most_every(HOUR));
@@ -220,8 +223,8 @@ fn a_failed_run_does_not_roll_back_a_connection_that_the_closure_swapped_in() {
     assert_eq!(committed_rows(&database), Some(0));
 }
 
-/// A commit that waits for a backup and is killed may have been a rollback. On a server of its own, since all others
-/// wait, too.
+/// If a commit is killed while it waits for a backup, the server may roll the transaction back. The test needs its own
+/// server because the backup would block all other tests.
 #[test]
 fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows() {
     let server = Server::start(server().product()).expect("a server");
@@ -240,7 +243,7 @@ fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows(
         job.run(&mut conn, |conn| {
             conn.batch_execute("BEGIN").and_then(|()| conn.batch_execute("INSERT INTO written VALUES (1)"))?;
             block.iter().for_each(|statement| backup.batch_execute(statement).unwrap());
-            // The thread owns the backup's connection, so that its failure also ends the job's wait.
+            // Move `backup` into the thread. If the thread panics, that connection is closed, which unblocks the job.
             scope.spawn(move || {
                 let waits = format!(
                     "SELECT COUNT(*) AS number FROM information_schema.PROCESSLIST
@@ -267,7 +270,8 @@ fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows(
     }
 }
 
-/// Also if nobody tells which error it was.
+/// The closure sets `max_error_count = 0`, so the job can't read the error number and must handle the deadlock without
+/// it.
 #[test]
 fn a_deadlock_while_recording_the_end_returns_not_recorded() {
     let database = database_with_ledger();
@@ -294,7 +298,8 @@ fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &D
     other.batch_execute("INSERT INTO written VALUES (1); CREATE TABLE more (id INT)").unwrap();
     let outcome = thread::scope(|scope| {
         job.run(conn, |conn| {
-            // The server rolls back the transaction that has changed less.
+            // The server resolves a deadlock by rolling back the transaction that has changed less. Insert many rows in
+            // `other`, so that the job's transaction is the one that is rolled back.
             other.batch_execute("BEGIN; SELECT * FROM named_lock_ledger FOR UPDATE")?;
             (0..100).try_for_each(|_| other.batch_execute("INSERT INTO more VALUES (1)"))?;
             let statements = ["SET max_error_count = 0", "BEGIN", "UPDATE written SET id = 3 WHERE id = 1"];
@@ -308,7 +313,6 @@ fn assert_deadlock_returns_not_recorded<C: NamedLockConnection<Db>>(database: &D
     assert_eq!(number(&mut database.connect(), fours), Some(1));
 }
 
-/// In none of these, the server lets the ledger be written.
 #[test]
 fn a_closure_that_leaves_its_session_unable_to_write_the_ledger_gets_not_recorded() {
     let database = database_with_ledger();

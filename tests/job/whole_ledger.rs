@@ -1,4 +1,4 @@
-//! The runs of all jobs, read at once.
+//! Tests `read_ledger`, which returns the last run of every job and key.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::job::{JobError, JobOutcome, JobState, LedgerEntry, LedgerError, SingletonJob, read_ledger};

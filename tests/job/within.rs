@@ -1,4 +1,4 @@
-//! Jobs whose closure gets a value around the connection.
+//! Tests `run_within`, whose closure receives a value that contains the connection.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

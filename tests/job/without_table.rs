@@ -1,4 +1,5 @@
-//! A job that is nothing but "skip if it runs elsewhere": no table, no state.
+//! Tests jobs without an interval, period or key. Such a job needs no ledger table, and is skipped only while it runs
+//! elsewhere.
 
 use std::time::Instant;
 

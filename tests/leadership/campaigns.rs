@@ -1,4 +1,4 @@
-//! How a candidate becomes the leader, and stops being it.
+//! Tests how a candidate becomes the leader, and how a leader resigns or steps down.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -41,7 +41,8 @@ fn one_candidate_leads_and_the_others_learn_its_session() {
     other.campaign(Duration::ZERO).unwrap().resign().unwrap();
 }
 
-/// The next leader, once `end` has ended this one's leadership.
+/// Starts a second candidate, calls `end` to end the leadership of `leader`, and asserts that the candidate takes over
+/// promptly.
 fn assert_hands_over(name: &str, leader: Leader, end: impl FnOnce(Leader)) {
     thread::scope(|scope| {
         let (report, reports) = mpsc::channel();
@@ -100,10 +101,10 @@ fn a_leader_steps_down_when_asked_and_holds_its_lock_until_it_resigns() {
 #[test]
 fn a_campaign_retries_failed_connection_attempts_until_its_timeout() {
     let (name, attempts) = (fresh("no_connection"), Arc::new(AtomicU32::new(0)));
-    // The server starts here, because a campaign limits the time for connecting.
+    // Start the server before the campaign, because a campaign limits how long connecting may take.
     let (counter, url) = (attempts.clone(), server().url());
     let election = candidate_with_connector(&name, move || match counter.fetch_add(1, Ordering::Relaxed) {
-        // Nobody listens there.
+        // Nothing listens on port 1, so the first three attempts fail.
         0..3 => DbConnection::establish(&test_server::with_scheme("nobody@127.0.0.1:1/nowhere")),
         _ => DbConnection::establish(url),
     });
@@ -161,7 +162,7 @@ fn a_candidate_whose_session_is_killed_while_it_waits_reconnects_and_waits_again
     assert_free(&name);
 }
 
-/// A firewall would forget its connection, and nobody would ever lead.
+/// A firewall may drop a connection that is silent for a long time. The candidate would then never become the leader.
 #[test]
 fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection() {
     let name = fresh("patient");
@@ -182,7 +183,7 @@ fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection
 
 #[test]
 fn a_campaign_with_invalid_options_or_an_open_transaction_fails_at_once() {
-    // The start of the server is not part of the campaign.
+    // Start the server first, so that its startup is not included in the measured time.
     server();
     let (name, start) = (fresh("in_vain"), Instant::now());
     let never_connects = candidate_with_connector(&name, || unreachable!("the limit is refused before any I/O"));
@@ -205,7 +206,7 @@ fn a_campaign_times_out_while_another_candidate_leads() {
     let (name, timeout) = (fresh("in_time"), Duration::from_millis(300));
     let leader = elected(&name);
     let start = Instant::now();
-    // The time for connecting counts, too.
+    // Connect slowly, to check that the reported `waited` includes the time spent connecting.
     let slowly = move || {
         thread::sleep(timeout / 2);
         Ok(connect())
@@ -220,7 +221,7 @@ fn a_campaign_times_out_while_another_candidate_leads() {
 #[test]
 fn a_session_with_a_shorter_wait_timeout_is_pinged_often_enough() {
     let (name, wait_timeout) = (fresh("wait_timeout"), Duration::from_secs(9));
-    // The server starts here, because a campaign limits the time for connecting.
+    // Start the server before the campaign, because a campaign limits how long connecting may take.
     let url = server().url();
     let election = candidate_with_connector(&name, move || {
         let mut conn = DbConnection::establish(url)?;

@@ -1,4 +1,4 @@
-//! Candidates.
+//! Helpers that create candidates and leaders, and the idle limits that the tests use.
 
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,17 @@ use testkit::{backend::DbConnection, world::*};
 pub type Candidate = LeaderElection<DbConnection>;
 pub type Leader = Leadership<DbConnection>;
 
-/// For a leader that is to lead on. On a busy machine, its pings, which come three times as often, may be seconds late.
+/// The idle limit for a leader that must keep its lock. The leader pings three times per limit, and a busy machine may
+/// delay a ping by several seconds.
 pub const LIMIT: Duration = PATIENCE;
 
-/// For a leader whose session is killed, which it must notice within `SOON`.
+/// The idle limit for a leader whose session is killed. It is short enough for the leader to notice within `SOON`.
 pub const LIMIT_IF_KILLED: Duration = Duration::from_secs(15);
 
-/// For a leader that becomes unreachable.
+/// The idle limit for a leader that becomes unreachable.
 pub const SHORT_LIMIT: Duration = Duration::from_secs(5);
 
-/// With the default pauses, so many failed attempts take far longer than `SOON`.
+/// With the default pauses between attempts, this many failed attempts would take far longer than `SOON`.
 pub const FAILED_ATTEMPTS: u32 = 50;
 
 pub fn candidate(name: &str) -> Candidate {
@@ -42,7 +43,7 @@ pub fn elected(name: &str) -> Leader {
     candidate(name).campaign(SOON).expect("nobody else leads")
 }
 
-/// A candidate that tells the session of each attempt.
+/// Returns a candidate that calls `report` with the id of each connection that it opens.
 pub fn reporting_candidate(url: &str, name: &str, report: impl Fn(u64) + Send + Sync + 'static) -> Candidate {
     let url = url.to_owned();
     candidate_with_connector(name, move || {
@@ -52,7 +53,8 @@ pub fn reporting_candidate(url: &str, name: &str, report: impl Fn(u64) + Send + 
     })
 }
 
-/// Far less than any pause between two attempts.
+/// Asserts that less than half of `SOON` has passed since `start`. Tests use this to rule out that a wait of `SOON` ran
+/// to its end.
 #[track_caller]
 pub fn assert_soon_after(start: Instant) {
     assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());

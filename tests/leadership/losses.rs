@@ -1,4 +1,4 @@
-//! How a leader learns that it leads no more.
+//! Tests how a leader finds out that it has lost its lock.
 
 use std::{
     sync::mpsc,
@@ -28,7 +28,7 @@ fn a_leader_whose_session_is_killed_steps_down_and_another_leads() {
     assert_free(&name);
 }
 
-/// Long before it would have been silent for too long.
+/// The failed ping must wake the leader well before the idle limit has passed.
 #[test]
 fn stepped_down_returns_as_soon_as_a_ping_fails() {
     let (name, limit) = (fresh("woken"), Duration::from_secs(24));
@@ -39,7 +39,7 @@ fn stepped_down_returns_as_soon_as_a_ping_fails() {
     assert!(start.elapsed() < limit * 3 / 4, "{:?}", start.elapsed());
 }
 
-/// Its ping hangs, so only the time can wake it.
+/// In a partition the ping hangs instead of failing, so only a timeout can wake the leader.
 #[test]
 fn stepped_down_returns_if_pings_get_no_response_for_too_long() {
     let network = Proxy::to(server());

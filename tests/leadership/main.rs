@@ -1,4 +1,5 @@
-//! Leader election, with several real processes: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Tests leader election on a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
+//! `TEST_SERVER=mysql`.
 
 mod campaigns;
 mod fixture;

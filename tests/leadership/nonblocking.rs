@@ -1,4 +1,4 @@
-//! Leaders among tasks.
+//! Tests leader election on async connections.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ use tokio::{runtime::Runtime, sync::mpsc, time::timeout};
 use crate::fixture::{FAILED_ATTEMPTS, LIMIT, LIMIT_IF_KILLED};
 
 fn candidate(name: &str) -> LeaderElection<AsyncDbConnection> {
-    // The server starts here, because a campaign limits the time for connecting.
+    // Start the server before the campaign, because a campaign limits how long connecting may take.
     server();
     let connect = || async { ConnectionResult::Ok(connect().await) };
     LeaderElection::new(name, connect).unwrap().idle_limit(LIMIT)
@@ -58,7 +58,7 @@ async fn a_campaign_that_times_out_names_the_leader() {
     assert!(error.to_string().contains(&format!("{}", elsewhere.id)), "{error}");
 }
 
-/// A firewall would forget its connection, and nobody would ever lead.
+/// A firewall may drop a connection that is silent for a long time. The candidate would then never become the leader.
 #[tokio::test]
 async fn a_waiting_candidate_periodically_sends_a_new_statement_on_the_same_connection() {
     let name = fresh("patient");

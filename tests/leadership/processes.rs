@@ -1,4 +1,4 @@
-//! Candidates that are processes of their own: killed with `kill -9`, and stopped.
+//! Tests leaders in separate processes, which are killed with `SIGKILL` or suspended with `SIGSTOP`.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::fixture::*;
 const CHILD_TEST: [&str; 3] =
     ["--exact", "processes::a_leader_that_is_killed_is_followed_by_another_process", "--nocapture"];
 
-/// In a child: prints its session, and when it leads. When told to continue, prints whether it still leads, and
-/// resigns.
+/// Runs a candidate in a child process. It prints its connection id, and prints "leads" once it is elected. After
+/// [`Child::go`], it prints the results of `is_leader` and `stepped_down`, and whether `resign` succeeded.
 fn child_main(arguments: &[String]) {
     let [url, name, limit] = arguments else { panic!("three arguments: {arguments:?}") };
     let limit = Duration::from_secs(limit.parse().expect("a number"));
@@ -27,7 +27,7 @@ fn child_main(arguments: &[String]) {
     child::say(leader.resign().is_ok());
 }
 
-/// With its session.
+/// Starts a candidate in a child process, and returns the process and its connection id.
 fn start(name: &str, limit: Duration) -> (Child, u64) {
     let mut candidate = Child::start(&[server().url(), name, &limit.as_secs().to_string()], &CHILD_TEST);
     let session = candidate.hear().parse().expect("a connection id");
@@ -68,7 +68,7 @@ fn a_suspended_leader_knows_that_it_was_deposed_as_soon_as_it_resumes() {
     kill_process(process, Signal::STOP).unwrap();
     let (mut next, _) = start(&name, LIMIT);
     assert_eq!(next.hear(), "leads");
-    // It finds what to do when it runs again.
+    // Send the go-ahead while the process is still suspended, so that it checks its leadership as soon as it resumes.
     stopped.go();
     kill_process(process, Signal::CONT).unwrap();
     assert_eq!([stopped.hear(), stopped.hear(), stopped.hear()], ["false", "true", "false"]);

@@ -1,4 +1,4 @@
-//! The term of a leader is a fencing token.
+//! Tests a leader's term, which is a fencing token.
 
 use std::sync::mpsc;
 
@@ -9,7 +9,6 @@ use testkit::{backend::DbConnection, database::database, world::*};
 
 use crate::fixture::*;
 
-/// The SQL that this crate ships, as somebody would copy it.
 const UP: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 
 #[test]
@@ -25,7 +24,7 @@ fn terms_increase_and_a_deposed_leaders_term_is_stale() {
     kill(deposed.connection_id().get());
     let next = candidate.campaign(SOON).unwrap();
     assert!(next.term().unwrap() > first);
-    // Whatever the old one knows of it.
+    // The old term is refused whether or not the old leader has noticed that it was deposed.
     let refused = check(first);
     assert!(matches!(refused, Err(FenceError::Stale { .. })), "{refused:?}");
     check(next.term().unwrap()).expect("it leads");
@@ -39,7 +38,8 @@ fn a_leader_without_the_table_has_no_term() {
     leader.resign().unwrap();
 }
 
-/// A writer that has checked the last term holds the next one up.
+/// A transaction that has checked the previous term locks the token's row, so the next term can't be issued until that
+/// transaction ends.
 #[test]
 fn a_term_that_can_not_be_issued_is_requested_again() {
     let (database, name) = (database(), fresh("term_held_up"));

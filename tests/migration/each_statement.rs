@@ -1,4 +1,5 @@
-//! Whichever statement of a locked migration fails, a success is committed, and the session is restored or killed.
+//! Makes each statement of a locked migration fail in turn. Tests that a reported success is committed, and that the
+//! session is either restored or killed.
 
 use std::fs;
 
@@ -10,13 +11,15 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, refusals::
 
 use crate::fixture::*;
 
-/// Restoring the session unlocks its tables, which commits. So only the first change shows a missing commit.
+/// Statements with which the test migrations change their session. After `LOCK TABLES`, restoring the session unlocks
+/// the tables, which commits implicitly. So only the first entry can reveal a missing `COMMIT`.
 const SESSION_CHANGES: [&str; 2] = [
     "SET foreign_key_checks = 0",
     "SET foreign_key_checks = 0; LOCK TABLES steps WRITE, __diesel_schema_migrations WRITE",
 ];
 
-/// A success of `migrate` must have run the migration `ups` times, and reverted it `downs` times.
+/// Calls `migrate` repeatedly, with a different statement failing each time. Whenever `migrate` succeeds, asserts that
+/// the migration was run `ups` times and reverted `downs` times.
 fn assert_a_success_is_committed(
     change: &str,
     [ups, downs]: [u8; 2],
@@ -24,7 +27,7 @@ fn assert_a_success_is_committed(
 ) {
     let [up, down] = ["ups", "downs"].map(|count| format!("{change}; UPDATE steps SET {count} = {count} + 1"));
     let (database, folder) = (database(), migrations(&[("1_one", &up, &down)]));
-    // Then only the crate commits, and not Diesel.
+    // Turn off Diesel's transaction, so that the migration depends on this crate's `COMMIT`.
     fs::write(folder.path().join("1_one/metadata.toml"), "run_in_transaction = false").unwrap();
     let (mut observer, lock) = (database.connect(), lock_name(&database));
     observer.batch_execute("CREATE TABLE steps (ups INT, downs INT); INSERT INTO steps VALUES (0, 0)").unwrap();
@@ -77,8 +80,8 @@ fn a_successful_redo_commits_both_the_revert_and_the_run() {
     }
 }
 
-/// The sweeps would miss this error if it were ignored, because Diesel's harness reads its records after a
-/// `CREATE TABLE`, which happens to commit them.
+/// The other tests in this file would not notice if the crate ignored a failed `COMMIT`. Before Diesel's harness reads
+/// the applied versions, it sends a `CREATE TABLE`, which commits them implicitly.
 #[test]
 fn a_commit_that_fails_at_every_attempt_fails_the_migration() {
     let (database, folder) = (database(), migrations(&[("1_one", "SET autocommit = 0", "DO 0")]));

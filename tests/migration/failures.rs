@@ -1,4 +1,4 @@
-//! Migrations that fail, and what is told of them.
+//! Tests the errors that are returned when migrations fail or can't start.
 
 use std::thread;
 
@@ -20,7 +20,7 @@ fn a_failed_migration_is_reported_with_its_version_and_the_completed_versions() 
         ("2_two", "CREATE TABLE half (id INT); CREATE TABLE one (id INT)", ""),
         ("3_three", "CREATE TABLE three (id INT)", ""),
     ]);
-    // Then every later run stops there: the half is still in place.
+    // The second run fails at the same migration, because the first run left the table `half` behind.
     for before in [&["1"][..], &[]] {
         let error = database.connect().run_pending_migrations_locked(source(&migrations), SOON).unwrap_err();
         let message = error.to_string();
@@ -109,14 +109,14 @@ fn a_broken_connection_is_reported_and_nothing_is_run() {
     assert!(!database.has_table("one"));
 }
 
-/// The harness's query waits for a row that is locked, and is killed after the server has begun its response: run again
-/// from Diesel's statement cache, it would wait for ever with libmariadb.
+/// The harness's query waits for a locked row, and is killed after the server has begun to respond. With libmariadb,
+/// running that query again from Diesel's statement cache would hang forever.
 #[test]
 fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
     let (database, migrations) = (database(), three_tables());
     let mut conn = database.connect();
     conn.run_pending_migrations_locked(source(&migrations), SOON).unwrap();
-    // So that a plain `SELECT` waits for locked rows.
+    // With these settings, a plain `SELECT` waits for locked rows.
     conn.batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; SET autocommit = 0").unwrap();
     let (own, mut other) = (id(&mut conn), database.connect());
     other.batch_execute("BEGIN; SELECT * FROM __diesel_schema_migrations FOR UPDATE").unwrap();
@@ -126,7 +126,7 @@ fn after_a_query_of_the_harness_was_killed_the_same_connection_can_try_again() {
         let mut run = || conn.run_pending_migrations_locked(source(&pending), SOON);
         (run(), run())
     });
-    // The query before the lock comes first, then that of the harness.
+    // Kill the query that this crate sends before it acquires the lock, and then the query of Diesel's harness.
     for query in ["^SELECT CAST.version", "^SELECT `__diesel_schema_migrations`"] {
         wait_until_running(own, query);
         kill_query(own);

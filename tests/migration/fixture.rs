@@ -1,4 +1,4 @@
-//! Migrations to run, and what became of them.
+//! Helpers that create folders of migrations, and read which migrations were applied.
 
 use std::fs;
 
@@ -8,17 +8,18 @@ use tempfile::TempDir;
 
 pub use testkit::database::{Database, database, database_named};
 
-/// The name of the lock that migrations of this database take.
+/// Returns the name of the database's migration lock.
 pub fn lock_name(database: &Database) -> String {
     migration::database_lock(&mut database.connect()).expect("its lock").names()[0].to_string()
 }
 
-/// Newest first.
+/// Returns the applied versions, newest first.
 pub fn applied(database: &Database) -> Vec<String> {
     version_strings(database.connect().applied_migrations().expect("the applied migrations"))
 }
 
-/// A folder of migrations: the name, `up.sql`, `down.sql`. What is before the name's first `_` is the version.
+/// Creates a folder of migrations from tuples of a name, an `up.sql` and a `down.sql`. A migration's version is the
+/// part of its name before the first `_`.
 pub fn migrations(all: &[(&str, &str, &str)]) -> TempDir {
     let folder = TempDir::new().expect("a folder");
     for (name, up, down) in all {
@@ -29,7 +30,6 @@ pub fn migrations(all: &[(&str, &str, &str)]) -> TempDir {
     folder
 }
 
-/// Three tables, each from a migration of its own.
 pub fn three_tables() -> TempDir {
     migrations(&[
         ("1_one", "CREATE TABLE one (id INT)", "DROP TABLE one"),

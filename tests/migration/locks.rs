@@ -1,4 +1,4 @@
-//! Which lock migrations take, and harnesses in between.
+//! Tests which lock migrations acquire, and how to use a custom lock or a wrapped harness.
 
 use std::{thread, time::Duration};
 
@@ -53,7 +53,7 @@ fn databases_on_one_server_do_not_wait_for_each_other() {
     assert_eq!(version_strings(ran), ["1", "2", "3"]);
 }
 
-/// MySQL manual, "Identifier Length Limits": at most 64 characters.
+/// A database name has at most 64 characters (MySQL manual, "Identifier Length Limits").
 #[test]
 fn the_longest_database_name_has_a_valid_lock_and_letter_case_is_ignored() {
     let plain = fresh("case");
@@ -110,7 +110,7 @@ fn a_harness_with_output_works_under_the_lock_of_the_database() {
     });
     assert_eq!(version_strings(ran.unwrap()), ["1", "2", "3"]);
 
-    // Diesel's own methods, too: with its own errors.
+    // The harness's own methods also work under the lock, with Diesel's boxed error type.
     let outcome: Result<_, Box<dyn std::error::Error + Send + Sync>> = lock.run(&mut conn, |conn| {
         let mut harness = HarnessWithOutput::new(conn, &mut output);
         Ok(harness.revert_last_migration(source(&migrations))?.to_string())

@@ -1,4 +1,5 @@
-//! Migrations under the lock, with several real processes: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`.
+//! Tests locked migrations on a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
+//! `TEST_SERVER=mysql`.
 
 mod each_statement;
 mod failures;

@@ -1,4 +1,4 @@
-//! Diesel's blocking harness on a connection of `diesel-async`, as the guide says.
+//! Tests migrations on a `diesel-async` connection, through `AsyncConnectionWrapper`.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use testkit::{
 };
 use tokio::task::spawn_blocking;
 
-/// A folder of migrations: the version, and `up.sql`.
+/// Creates a folder of migrations from pairs of a version and an `up.sql`.
 fn migrations(all: &[(&str, &str)]) -> TempDir {
     let folder = TempDir::new().expect("a folder");
     for (version, up) in all {

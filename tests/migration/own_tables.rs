@@ -1,4 +1,4 @@
-//! The crate's own migrations, with few privileges and on restrictive servers.
+//! Tests the crate's own migrations with minimal privileges, with restrictive server settings, and on Galera.
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
 use diesel_migrations::MigrationHarness;
@@ -18,8 +18,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Returns the columns and constraints of both tables. Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from
-/// MySQL.
+/// Returns the columns and constraints of the crate's two tables. They are read from `information_schema`, because
+/// Diesel 2.3 can't load the result of `SHOW CREATE TABLE` from MySQL.
 fn definitions(conn: &mut DbConnection) -> Vec<String> {
     let mut lines = Vec::new();
     for (view, columns) in [
@@ -43,6 +43,7 @@ fn assert_current(database: &Database) {
     assert_eq!(definitions(&mut database.connect()), definitions(&mut database_of("54a3d8e").connect()));
 }
 
+/// Connects as a new account that has only `privileges` on the crate's two tables.
 fn migrator(database: &Database, privileges: &str) -> DbConnection {
     let [fences, ledger] = ["fences", "ledger"].map(|table| format!("{privileges} ON named_lock_{table}"));
     database.connect_with_grants(&["CREATE, SELECT, INSERT ON __diesel_schema_migrations", &fences, &ledger])
@@ -92,8 +93,8 @@ fn the_report_finds_both_upgrades_that_were_recorded_without_effect() {
     }
 }
 
-/// Diesel before 2.3.14 still counts the transaction as open. The test is outside `galera`, which the runs on the
-/// oldest dependencies leave out.
+/// After a refused `COMMIT`, Diesel before 2.3.14 still considers the transaction open. This test is outside the
+/// `galera` module because the test runs with the oldest dependencies skip that module.
 #[test]
 fn on_galera_a_migration_of_the_crate_is_retried_after_a_refused_commit() {
     if is_mysql() {
@@ -124,7 +125,7 @@ mod galera {
 
     use super::*;
 
-    /// Another node's DDL aborts a transaction at any statement, also at Diesel's `ROLLBACK`.
+    /// On Galera, another node's DDL can abort a transaction at any statement, including Diesel's `ROLLBACK`.
     #[test]
     fn only_the_migrations_of_the_crate_are_retried_after_an_abort() {
         if is_mysql() {
@@ -155,7 +156,7 @@ mod galera {
                 let mut conn = connect_to(&cluster.nodes[node]);
                 conn.batch_execute(&format!("CREATE DATABASE IF NOT EXISTS new_{round}; USE new_{round}")).unwrap();
                 ready.fetch_add(1, SeqCst);
-                // Unlike the barrier, this wait fails if the other node's thread has failed.
+                // Wait with a timeout first, because the barrier would hang if the other node's thread had panicked.
                 wait_until("both nodes to have the database", || ready.load(SeqCst) == 2);
                 barrier.wait();
                 conn.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();

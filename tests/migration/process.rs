@@ -1,4 +1,4 @@
-//! A process that migrates, as each instance of an application does at its start.
+//! A child process that runs migrations, as each instance of an application does at startup.
 
 use diesel::prelude::*;
 use diesel_migrations::FileBasedMigrations;
@@ -24,7 +24,7 @@ fn a_single_process_runs_every_migration() {
     assert_eq!(process.outcome(), "ran 1 2 3");
 }
 
-/// In a child: prints the connection's id, waits until it may continue, migrates, and prints the outcome.
+/// Runs in the child process. Prints the connection id, waits for [`Process::go`], migrates, and prints the outcome.
 fn migrate(arguments: &[String]) {
     let mut conn = DbConnection::establish(&arguments[0]).expect("a connection");
     let source = FileBasedMigrations::from_path(&arguments[1]).expect("a folder of migrations");
@@ -43,7 +43,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it, and waits until it is connected.
+    /// Starts the process and waits until it has connected.
     pub fn start(database: &Database, migrations: &TempDir) -> Self {
         let folder = migrations.path().to_str().expect("a plain path");
         let mut child = Child::start(
@@ -54,12 +54,12 @@ impl Process {
         Self { connection_id, child }
     }
 
-    /// Lets it continue.
+    /// Lets the process start migrating.
     pub fn go(&mut self) {
         self.child.go();
     }
 
-    /// What came of it.
+    /// Waits for the process to exit, and returns the outcome that it printed.
     pub fn outcome(mut self) -> String {
         let outcome = self.child.hear();
         assert!(self.child.wait().success());

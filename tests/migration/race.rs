@@ -1,4 +1,4 @@
-//! Several processes migrate at once.
+//! Tests several processes that migrate the same database at once.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::migration::{self, MigrationExt};
@@ -17,10 +17,12 @@ fn start_all(database: &Database, migrations: &TempDir) -> Vec<Process> {
     processes
 }
 
-/// Waits until the process that holds the lock is at the gate, and takes it out of the others.
+/// Waits until the process that holds the migration lock blocks at the gate (see [`with_gate`]). Removes that process
+/// from `processes` and returns it.
 fn take_holder(processes: &mut Vec<Process>, lock_name: &str) -> Process {
     let holder = holder(lock_name).expect("a holder");
-    // A visible table does not show that its statement has ended, and an earlier kill could end the batch there.
+    // The table `half` can be visible before its `CREATE TABLE` has finished. Killing the process that early could stop
+    // the batch before it reaches the gate.
     wait_until_waiting(holder);
     let index = processes.iter().position(|process| process.connection_id == holder).expect("one of the processes");
     processes.remove(index)
@@ -39,7 +41,8 @@ fn only_one_of_six_concurrent_processes_runs_the_migrations() {
     }
 }
 
-/// The second of three migrations waits at a gate, after its first statement.
+/// Returns three migrations. The second one executes `first`, waits for the named lock `gate`, and then executes
+/// `last`. A test holds `gate` to pause that migration halfway.
 fn with_gate(gate: &str, first: &str, last: &str) -> TempDir {
     migrations(&[
         ("1_one", "CREATE TABLE one (id INT)", ""),
@@ -62,10 +65,10 @@ fn if_a_process_is_killed_during_a_migration_the_others_fail_at_that_version() {
         assert_eq!(process.outcome(), "failed at 2");
     }
     assert_eq!(applied(&database), ["1"]);
-    // What the process had sent to the server, MariaDB has done to the end.
+    // Unlike MySQL, MariaDB executes the rest of the batch that the killed process had sent.
     assert_eq!(database.has_table("two"), !is_mysql());
 
-    // As the error says: undone by hand, then tried again.
+    // Follow the error's advice: undo the partial migration by hand, and then try again.
     drop(gate_holder);
     let mut conn = database.connect();
     conn.batch_execute("DROP TABLE half; DROP TABLE IF EXISTS two").unwrap();
@@ -97,7 +100,8 @@ fn pending_migrations_are_determined_after_the_lock_is_acquired() {
     let mut late = Process::start(&database, &migrations);
     late.go();
     wait_until_waiting(late.connection_id);
-    // This function is for the backend `Mysql`, whichever is under test.
+    // `migration::run_pending` only accepts the `Mysql` backend, so use a `MysqlConnection` whichever backend is being
+    // tested.
     let url = database.url.replacen("mariadb://", "mysql://", 1);
     let mut conn: diesel::MysqlConnection = diesel::Connection::establish(&url).unwrap();
     let ran = migration::run_pending(&mut conn, source(&migrations)).unwrap();

@@ -1,4 +1,4 @@
-//! After migrations, the connection is usable, and the pool's next user gets none of their settings.
+//! Tests that a connection is usable after migrations, and that any session settings they changed are restored.
 
 use diesel::{connection::SimpleConnection, dsl::sql, prelude::*, sql_types::Text};
 use diesel_named_lock::{
@@ -35,7 +35,7 @@ fn a_pooled_connection_can_run_a_transaction_right_after_migrating() {
     assert_eq!(number(&mut database.connect(), "SELECT COUNT(*) AS number FROM one"), Some(1));
 }
 
-/// A plain connection is what `MultiConnection` and deadpool-diesel hand out.
+/// The test uses a connection outside an r2d2 pool, because that is what `MultiConnection` and deadpool-diesel provide.
 #[test]
 fn session_settings_are_restored_after_run_redo_and_revert() {
     for own_settings in

@@ -1,4 +1,4 @@
-//! Reverting, and doing again.
+//! Tests reverting and redoing migrations.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::migration::{MigrationError, MigrationExt, Step};

@@ -1,4 +1,4 @@
-//! What migrations leave in their session, and sessions that are not as usual.
+//! Tests how migrations affect their session and its pool, including after interruptions, failures and panics.
 
 use std::{
     fs,
@@ -32,13 +32,14 @@ use crate::fixture::*;
 /// Replaces the default idle limit in tests that have to wait until the limit has passed.
 const SHORT_IDLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Once in the middle of sixty short statements of one batch, each committed by itself. Some of these clients then wait
-/// for a response that never comes, while the server waits for the next statement.
+/// `KILL QUERY` interrupts a batch of sixty short statements, each of which commits separately. The client then
+/// sometimes waits for a response that never comes, while the server waits for the next statement. The idle limit must
+/// end that wait.
 #[test]
 fn a_batch_interrupted_by_kill_query_returns_and_frees_the_lock() {
     const THREADS: u64 = 6;
     const ROUNDS: u64 = 8;
-    // The start of the server is not part of the time limit.
+    // Start the server first, so that its startup doesn't count towards the time limit.
     server();
     let (outcomes, ended) = mpsc::channel();
     let hung = Arc::new(AtomicU32::new(0));
@@ -71,14 +72,15 @@ fn a_batch_interrupted_by_kill_query_returns_and_frees_the_lock() {
     assert!(interrupted > 0);
 }
 
-/// Returns the outcome, and after which time it came. `after` is how long the batch runs before.
+/// Runs a migration that consists of one long batch, and sends `KILL QUERY` once its inserts have run for `after`.
+/// Returns the migration's result and how long it took.
 fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Duration) {
     let (database, gate, end) = (database(), fresh("gate"), fresh("end"));
     let mut gate_holder = hold_elsewhere(&gate);
     assert_eq!(get_lock(&mut gate_holder.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
-    // What creates a table ends Diesel's transaction. The batch does not end before the interruption, which could meet
-    // the release instead.
+    // `CREATE TABLE` implicitly commits Diesel's transaction. The final `GET_LOCK` keeps the batch running until `KILL
+    // QUERY` has been sent. Otherwise the kill could hit the release of the migration lock.
     let up = format!("CREATE TABLE short (id INT);\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();
@@ -87,7 +89,7 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let killer = thread::spawn(move || {
         wait_until_waiting(own);
         release_lock(&mut gate_holder.conn, &gate);
-        // Anywhere in it: no condition to be awaited.
+        // The kill may hit any statement of the batch, so there is no condition to wait for.
         thread::sleep(after);
         gate_holder.conn.batch_execute(&format!("KILL QUERY {own}")).unwrap();
         release_lock(&mut gate_holder.conn, &end);
@@ -115,7 +117,7 @@ fn a_statement_may_run_for_longer_than_the_idle_limit() {
     assert_eq!(number(&mut database.connect(), "SELECT CAST(slept AS SIGNED) AS number FROM slow"), Some(0));
 }
 
-/// MySQL's default is 8 hours, too.
+/// The default `wait_timeout` is 8 hours on both MySQL and MariaDB.
 #[test]
 fn wait_timeout_is_shortened_during_migrations_and_restored_afterwards() {
     let database = database();
@@ -173,7 +175,6 @@ fn the_pool_keeps_a_connection_on_which_there_was_nothing_to_run() {
     assert_eq!(id(&mut pool.get().unwrap()), first);
 }
 
-/// A migration in Rust that panics.
 struct PanickingMigration;
 
 impl MigrationSource<Db> for PanickingMigration {
@@ -217,7 +218,7 @@ impl std::fmt::Display for PanickingMetadata {
     }
 }
 
-/// With a table that stays locked as long as its session lives.
+/// The failing migration locks a table, which stays locked until its session ends.
 #[test]
 fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     let database = database();
@@ -236,7 +237,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
         let mut conn = pool.get().unwrap();
         let panicked = catch_unwind(AssertUnwindSafe(|| conn.run_pending_migrations_locked(PanickingMigration, SOON)));
         assert!(panicked.is_err());
-        // No panic is under way any more, by which r2d2 would know.
+        // Return the connection after the panic was caught. During a panic, r2d2 would discard the connection anyway.
         drop(conn);
     }));
     panicked.unwrap();
@@ -244,7 +245,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     assert_free(&lock_name(&database));
 }
 
-/// A test fixture does this if it reverts its migrations in `Drop` and the test fails.
+/// This happens when a test fails and its fixture reverts the migrations in `Drop`.
 #[test]
 fn migrations_in_a_destructor_during_a_panic_leave_the_connection_usable() {
     let (database, migrations) = (database(), three_tables());

@@ -1,4 +1,4 @@
-//! This crate's migrations beside those of an application.
+//! Tests this crate's migrations together with an application's own set of migrations.
 
 use diesel::migration::{self, Migration, MigrationSource};
 use diesel_migrations::{FileBasedMigrations, MigrationHarness};
@@ -49,7 +49,7 @@ fn a_source_that_combines_both_sets_is_run_and_reverted() {
     assert!(!database.has_table("named_lock_fences") && !database.has_table("one"));
 }
 
-/// As `diesel migration revert` and `redo` do it, and as this crate does.
+/// `diesel migration revert` and `diesel migration redo` also know only the application's own migrations.
 #[test]
 fn an_application_can_redo_and_revert_its_last_migration_with_only_its_own_set() {
     let migrations = || migrations(&[("2026-11-01-090000_one", "CREATE TABLE one (id INT)", "DROP TABLE one")]);
@@ -68,7 +68,7 @@ fn an_application_can_redo_and_revert_its_last_migration_with_only_its_own_set()
     }
 }
 
-/// Those of Diesel's command line tool are dates: digits only.
+/// Diesel's CLI generates versions from dates, so they contain only digits and can't equal a version with a suffix.
 #[test]
 fn the_crates_versions_have_a_suffix_and_sort_before_any_date() {
     for migration in crate_migrations() {

@@ -1,4 +1,5 @@
-//! The network stalls after the server has executed a migration, and before Diesel has recorded its version.
+//! Tests a network stall that begins after the server has executed a migration, and before Diesel has recorded its
+//! version.
 
 use std::thread;
 
@@ -9,7 +10,8 @@ use testkit::{backend::DbConnection, proxy::Proxy, world::*};
 
 use crate::fixture::*;
 
-/// Returns two migrations that store the value 500. The second one must not run twice. It ends with `last_statement`.
+/// Returns two migrations: the first stores 5, and the second multiplies it by 100 and then executes `last_statement`.
+/// The stored value is 500 only if the second migration ran exactly once.
 fn multiplying_migrations(last_statement: &str) -> TempDir {
     let multiply = format!("ALTER TABLE users MODIFY n BIGINT; UPDATE users SET n = n * 100; {last_statement}");
     migrations(&[

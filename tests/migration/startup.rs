@@ -1,4 +1,4 @@
-//! What an application does when it starts: two sets of migrations on one connection, beside other processes.
+//! Tests an application's startup, in which one connection runs both this crate's migrations and the application's.
 
 use std::time::Duration;
 

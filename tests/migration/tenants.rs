@@ -1,5 +1,5 @@
-//! One connection that serves several databases by `USE`. A prepared statement stays in the database that it was
-//! prepared in.
+//! Tests one connection that switches between databases with `USE`. This needs care because a prepared statement keeps
+//! using the database in which it was prepared.
 
 use diesel::{
     connection::{CacheSize, SimpleConnection},
@@ -56,7 +56,7 @@ fn a_failed_statement_does_not_change_whether_the_statement_cache_is_enabled() {
     let tenants = [database(), database()];
     tenants[0].connect().batch_execute("CREATE TABLE goods (id INT)").unwrap();
     tenants[1].connect().batch_execute("CREATE TABLE goods AS SELECT 1 AS id").unwrap();
-    // With the cache on, the application's query stays in the first database.
+    // With the cache on, the application's prepared query keeps reading from the first database after `USE`.
     for (size, expected) in [(CacheSize::Disabled, [0, 1]), (CacheSize::Unbounded, [0, 0])] {
         for statement in ["GET_LOCK(", "RELEASE_LOCK("] {
             let proxy = InterruptingProxy::to(&tenants[0].tcp_url());

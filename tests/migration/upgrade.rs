@@ -1,4 +1,5 @@
-//! Databases of earlier releases open with every row, also beside processes of those releases.
+//! Tests that upgrading the tables of earlier releases keeps every row, and stays compatible with processes of those
+//! releases.
 
 use std::thread;
 
@@ -18,7 +19,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Issues a token of `report`, checks it, and returns it.
+/// Issues a token for the lock `report`, checks it, and returns it.
 fn checked_token(database: &Database) -> Result<u64, FenceError> {
     database.connect().with_named_lock("report", PATIENCE, |conn| {
         let token = fence::next_token(conn, "report")?;
@@ -150,7 +151,7 @@ fn the_versions_of_the_first_release_do_not_hide_the_last_migration_of_an_applic
     assert_eq!(stored_rows(&database).len(), 5);
 }
 
-/// `tests/install/run` also runs the old releases themselves.
+/// This test uses only the old releases' migrations. `tests/install/run` also runs the old releases' code.
 #[test]
 fn an_old_process_finds_nothing_pending_after_the_upgrade() {
     for release in ALL_RELEASES {
@@ -160,7 +161,7 @@ fn an_old_process_finds_nothing_pending_after_the_upgrade() {
     }
 }
 
-/// Processes of two releases exclude each other only if they agree on these.
+/// Processes of different releases exclude each other only if they agree on the lock names and their order.
 #[test]
 fn lock_names_and_their_order_stay_the_same_across_releases() {
     let hashed = LockName::hashed("diesel-migrations:shop");
