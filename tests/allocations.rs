@@ -1,6 +1,6 @@
-//! What a section allocates on the client: on a warm connection, what Diesel does for two statements, and no more.
+//! Tests that a section on a warm connection allocates no more than Diesel does for two statements.
 //!
-//! A program of its own, since a logger allocates, too, and the tests of logging install one.
+//! These tests have their own program, because the logging tests install a logger, which also allocates.
 
 use std::time::Duration;
 
@@ -29,14 +29,15 @@ fn connect() -> DbConnection {
     DbConnection::establish(Server::shared().url()).expect("a connection to the test server")
 }
 
-/// How often `work` allocates the second time: the first prepares the statements.
+/// Counts the allocations of the second call to `work`. The first call only prepares the statements.
 fn allocations(work: impl Fn(&mut DbConnection)) -> u64 {
     let mut conn = connect();
     work(&mut conn);
     allocation_counter::measure(|| work(&mut conn)).count_total
 }
 
-/// Two statements by Diesel, with as many values in and out as those of a section, and of the same types.
+/// Counts the allocations of two plain Diesel statements that have the same number and types of parameters and columns
+/// as a section's acquire and release.
 fn allocations_of_two_statements(name: &str) -> u64 {
     let count = allocations(|conn| {
         let acquire = select((coalesce(is_used_lock(name), is_used_lock(name)), get_lock(name, 20_u32)));

@@ -1,4 +1,4 @@
-//! The layers of `src/`, as docs/architecture.md describes them.
+//! Tests that `src/` keeps to the layers that docs/architecture.md describes.
 
 use std::{
     ffi::OsStr,
@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// From the lowest. A module imports only from the layers below its own, so there is no cycle.
+/// The layers, lowest first. A module may import only from layers below its own, which rules out cycles.
 const LAYERS: [&[&str]; 9] = [
     &["name", "session", "time"],
     &["error", "queue", "statement"],
@@ -18,7 +18,7 @@ const LAYERS: [&[&str]; 9] = [
     &["deprecated", "docs", "nonblocking"],
     &["lib"],
 ];
-/// An old public path, and the model server of the unit tests.
+/// Imports that may cross the layers upwards: a deprecated public path, and the unit tests' fake server.
 const EXCEPTIONS: [&str; 2] = ["deprecated::FenceExt", "driver::test_doubles::script::Scripted"];
 const SQL: [&str; 9] =
     ["sql_query", "batch_execute", "push_sql", "dsl::sql", "\"SELECT ", "\"INSERT ", "\"UPDATE ", "\"SET ", "\"KILL "];
@@ -29,7 +29,7 @@ fn a_module_imports_only_from_lower_layers() {
         LAYERS.iter().position(|layer| layer.contains(&module)).unwrap_or_else(|| panic!("add `{module}` to a layer"))
     };
     let mut upward = Vec::new();
-    // In the program, `crate` is the program and not the library.
+    // `src/bin` is skipped, because `crate::` there refers to the program rather than the library.
     for file in rust_files(Path::new("src")).into_iter().filter(|file| !file.starts_with("src/bin")) {
         let own_module = module(&file);
         for used in code_without_comments(&file).split("crate::").skip(1).flat_map(paths) {
@@ -54,7 +54,7 @@ fn sql_appears_only_in_the_designated_modules() {
     }
 }
 
-/// A folder's files of Rust, at any depth.
+/// Lists the Rust files in `folder` and its subfolders.
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let (folders, others): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
@@ -62,25 +62,26 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
     rust.chain(folders.iter().flat_map(|folder| rust_files(folder))).collect()
 }
 
-/// `time` for `src/time.rs`, `job` for `src/job/due.rs`.
+/// Returns the top-level module of a file, such as `time` for `src/time.rs` or `job` for `src/job/due.rs`.
 fn module(file: &Path) -> String {
     file.iter().nth(1).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned()
 }
 
-/// A file without comments, and so without the examples in its documentation.
+/// Reads a file without its comment lines, so that documentation examples don't count as code.
 fn code_without_comments(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
-/// The paths with which a text begins: `a::b`, `a::c` and `d` for `{a::{b, c}, d}`.
+/// Expands the import tree at the start of `text`. For example, `{a::{b, c}, d}` gives `a::b`, `a::c` and `d`.
 fn paths(text: &str) -> Vec<Vec<String>> {
     let mut paths = Vec::new();
     read_paths(text, &[], &mut paths);
     paths
 }
 
-/// Adds what begins here, under `parent`, and returns the text after it.
+/// Parses the import tree at the start of `text`, and adds its paths to `paths` with the prefix `parent`. Returns the
+/// rest of the text.
 fn read_paths<'a>(text: &'a str, parent: &[String], paths: &mut Vec<Vec<String>>) -> &'a str {
     if let Some(mut list) = text.strip_prefix('{') {
         loop {
@@ -89,7 +90,7 @@ fn read_paths<'a>(text: &'a str, parent: &[String], paths: &mut Vec<Vec<String>>
                 return rest;
             }
             list = read_paths(list, parent, paths);
-            // `as …`
+            // Skip an alias (`as name`), if there is one.
             list = &list[list.find([',', '}']).expect("the end of a list")..];
         }
     }

@@ -1,5 +1,5 @@
-//! Generic code that names no backend keeps its meaning. Built here with the feature `mariadb`, and by the recipes
-//! without it, on Diesel 2.3.
+//! Tests that generic code still works if its trait bounds name no backend. This file is built here with the `mariadb`
+//! feature, and by `tests/compat/recipes` without that feature, on Diesel 2.3.
 
 use diesel::{
     dsl::sql,
@@ -9,7 +9,7 @@ use diesel::{
 use diesel_named_lock::{NamedLockConnection, NamedLockExt};
 use testkit::world::{SOON, connect, fresh, id};
 
-/// Loading an unsigned number compiles only if the bound implies the backend.
+/// This function loads an unsigned number, which compiles only if the trait bound implies the MySQL backend.
 fn by_connection<C: NamedLockConnection>(conn: &mut C) -> QueryResult<u64> {
     conn.with_named_lock(fresh("bounds"), SOON, |conn| {
         sql::<Unsigned<BigInt>>("SELECT CONNECTION_ID()").get_result(conn)

@@ -1,5 +1,4 @@
-//! What the documentation says of itself is so: where its links lead, the programs that it shows, the examples that it
-//! lists.
+//! Tests that the documentation's links, code listings and list of examples match the repository.
 
 use std::{
     fs,
@@ -19,7 +18,8 @@ fn the_readme_links_to_every_page() {
     }
 }
 
-/// Otherwise rustdoc would link to a file that it does not have.
+/// The pages are also built by rustdoc. Without an entry in `src/docs/links.md`, a link there would point to a file
+/// that rustdoc doesn't have.
 #[test]
 fn every_link_between_pages_has_a_target_for_rustdoc() {
     let (pages, targets) = (files("docs", &["md"]).iter().map(read).collect::<String>(), read("src/docs/links.md"));

@@ -1,4 +1,4 @@
-//! `tests/watchdog`, under which `tests/run` starts every test program.
+//! Tests `tests/watchdog`, the script with which `tests/run` kills a test program that hangs.
 
 use std::{env, fs, os::unix::process::ExitStatusExt, process::Command, thread};
 
@@ -12,7 +12,7 @@ fn a_test_that_hangs_is_killed_and_named() {
     if env::var_os("PLAYS_DEAD").is_some() {
         return thread::sleep(PATIENCE);
     }
-    // With one thread, the harness prints the name of a test before it runs.
+    // Try both output formats of the harness. With one thread, it prints a test's name before running the test.
     for threads in ["1", "2"] {
         let log = tempfile::NamedTempFile::new().unwrap();
         let status = Command::new("tests/watchdog")

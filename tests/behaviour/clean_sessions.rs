@@ -1,4 +1,4 @@
-//! What raw SQL leaves in a pooled session is not there for the next one who checks it out.
+//! Tests that `CleanSessions` removes the locks and transactions that raw SQL has left in a pooled session.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,7 +24,7 @@ use testkit::round_trips::statement_counts;
 type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// A pool of one, whose connections are not looked at when they are checked out.
+/// Returns a pool of one connection, which is not validated at checkout.
 fn clean_pool() -> Pool<CleanSessions<Manager>> {
     clean_pool_of(CleanSessions::new(Manager::new(server().url())))
 }
@@ -33,7 +33,7 @@ fn clean_pool_of<M: ManageConnection>(manager: M) -> Pool<M> {
     Pool::builder().max_size(1).test_on_check_out(false).connection_timeout(SOON).build(manager).expect("a pool")
 }
 
-/// What the check-in of `conn` logs at `warn`.
+/// Returns `conn` to its pool, and collects the warnings that the check-in logs.
 fn warnings_at_check_in(conn: CleanConnection) -> Vec<String> {
     let entries = logged(|| drop(conn));
     entries.into_iter().filter(|entry| entry.level == Level::Warn).map(|entry| entry.text).collect()
@@ -66,7 +66,7 @@ fn check_in_releases_a_leaked_raw_lock_and_logs_a_warning() {
     assert_eq!(id(&mut pool.get().unwrap()), own_id, "the connection is kept");
 }
 
-/// Without this, the test above could not fail.
+/// This control test shows that an ordinary pool does not release a leaked lock by itself.
 #[test]
 fn without_clean_sessions_a_leaked_raw_lock_stays_held() {
     let (pool, name) = (pool_of_one(), fresh("leaked_on"));
@@ -126,7 +126,6 @@ fn check_in_of_a_clean_session_logs_no_warning() {
     assert!(warnings_at_check_in(conn).is_empty());
 }
 
-/// On MariaDB one, on MySQL two.
 #[test]
 fn check_in_takes_one_round_trip_on_mariadb_and_two_on_mysql() {
     let pool = clean_pool();
@@ -186,7 +185,7 @@ fn a_killed_session_is_replaced() {
     assert_ne!(id(&mut pool.get().unwrap()), own_id);
 }
 
-/// `ROLLBACK` is refused in the middle of a distributed transaction.
+/// The server refuses `ROLLBACK` in the middle of an XA transaction, so the cleanup fails.
 #[test]
 fn a_session_that_cannot_be_cleaned_is_closed() {
     let (pool, name) = (clean_pool(), fresh("xa"));
@@ -200,7 +199,6 @@ fn a_session_that_cannot_be_cleaned_is_closed() {
     assert_free_soon(&name);
 }
 
-/// A hook of the application.
 struct PanicsAlways;
 
 impl Instrumentation for PanicsAlways {
@@ -221,7 +219,7 @@ fn the_pool_replaces_a_connection_whose_hook_panics_at_check_in() {
     assert_free_soon(&name);
 }
 
-/// A manager that an application wrote, which takes every connection back.
+/// A custom manager that never reports a connection as broken.
 struct NeverBrokenManager(Manager);
 
 impl ManageConnection for NeverBrokenManager {
@@ -283,7 +281,8 @@ fn sections_and_hand_offs_work_on_clean_sessions() {
     assert_free(&name);
 }
 
-/// Whether a transaction sees what others commit during it, as it does at the level `READ COMMITTED` only.
+/// Returns whether a transaction on `conn` sees a row that another session commits meanwhile. That distinguishes `READ
+/// COMMITTED` from `REPEATABLE READ`.
 fn sees_concurrent_commits(conn: &mut DbConnection, table: &str) -> bool {
     conn.transaction(|conn| {
         let before = rows(conn, table);

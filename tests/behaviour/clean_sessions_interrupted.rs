@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the statements with which a pooled session is cleaned.
+//! Tests `CleanSessions` when `KILL QUERY` interrupts the statements that clean a session.
 
 use diesel::{
     connection::SimpleConnection,
@@ -12,8 +12,10 @@ use testkit::{logged::logged, round_trips::session_status, world::*};
 
 type CleanConnection = PooledConnection<CleanSessions<Manager>>;
 
-/// Checks a connection in whose statements are interrupted from then on, as often as said, if their SQL contains a
-/// text. Tells the warnings, whether the connection was kept, and how many roll-backs its session has made.
+/// Calls `use_connection`, and then checks the connection in while a proxy interrupts the next `times` statements that
+/// contain `sql`.
+///
+/// Returns the logged warnings, whether the pool kept the connection, and the number of rollbacks during the check-in.
 fn interrupted_at_check_in(
     times: u32,
     sql: &str,
@@ -38,7 +40,8 @@ fn rollbacks(conn: &mut CleanConnection) -> i64 {
     session_status(conn, "Com_rollback")
 }
 
-/// What is interrupted: all that comes, or the statement by which MySQL tells whether a transaction is open.
+/// Patterns for the statements to interrupt. The empty pattern matches every statement. The other one matches the
+/// statement with which the crate detects an open transaction on MySQL.
 const STATEMENTS: [&str; 2] = ["", "SET @@transaction_isolation"];
 
 fn for_each_interruption(test: impl Fn(u32, &str)) {

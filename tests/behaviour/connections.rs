@@ -1,4 +1,4 @@
-//! On whatever connection Diesel has for MySQL.
+//! Tests that sections work on each kind of MySQL connection that Diesel offers.
 
 use diesel::{
     connection::{CacheSize, SimpleConnection},
@@ -13,7 +13,7 @@ use testkit::{
     world::*,
 };
 
-/// Code that does not care which kind of connection it gets.
+/// Runs a section with a transaction inside, and returns whether the session of `conn` held the lock meanwhile.
 fn is_held_inside_section<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> bool {
     let outcome: Result<_, NamedLockError> = conn.with_named_lock(name, SOON, |conn| {
         let inside = conn.transaction(|conn| {
@@ -46,7 +46,6 @@ fn a_section_works_on_a_dereferenced_pooled_connection() {
     assert_free(&name);
 }
 
-/// A manager that an application wrote, with nothing of Diesel's but the connection.
 #[derive(Debug)]
 struct CustomManager(ConnectionManager<DbConnection>);
 

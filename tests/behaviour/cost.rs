@@ -1,4 +1,4 @@
-//! Round trips, counted by the server itself. No timing.
+//! Tests how many round trips a section takes. The tests read the server's statement counters and measure no times.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,7 +16,7 @@ struct Counter {
     value: String,
 }
 
-/// What this session has asked the server to do so far.
+/// Reads the server's statement counters for the session of `conn`.
 pub fn counters(conn: &mut DbConnection) -> BTreeMap<String, i64> {
     let query = "SHOW SESSION STATUS WHERE Variable_name IN \
                  ('Com_stmt_prepare', 'Com_stmt_execute', 'Com_stmt_close', 'Com_select', 'Com_kill', 'Questions')";
@@ -25,7 +25,7 @@ pub fn counters(conn: &mut DbConnection) -> BTreeMap<String, i64> {
     rows.into_iter().map(|row| (row.name, row.value.parse().unwrap())).collect()
 }
 
-/// How much `work` adds to each counter, besides what the counting itself adds.
+/// Returns how much `work` adds to each statement counter, excluding the queries that read the counters.
 fn increments(conn: &mut DbConnection, work: impl Fn(&mut DbConnection)) -> BTreeMap<String, i64> {
     let difference = |conn: &mut DbConnection, work: &dyn Fn(&mut DbConnection)| {
         let before = counters(conn);
@@ -61,7 +61,7 @@ fn a_section_on_a_warm_connection_takes_two_round_trips_and_no_prepare() {
     assert_two_round_trips(&increments(&mut conn, section));
 }
 
-/// Timeouts of whole seconds have one statement, those with a part of a second another.
+/// Whole-second timeouts and fractional timeouts use different statements, so the test first prepares one of each.
 #[test]
 fn different_names_and_timeouts_reuse_the_prepared_statements() {
     let mut conn = connect();
@@ -76,9 +76,10 @@ fn different_names_and_timeouts_reuse_the_prepared_statements() {
     }
 }
 
-/// On MySQL, such a timeout is an error of its statement, after which nothing that stays prepared need be dropped. On a
-/// server of its own, because MySQL does not describe the holder while any session runs a statement with a character
-/// beyond `utf8mb3`. That drops it.
+/// On MySQL, an expired fractional timeout is a statement error, which must not clear the statement cache.
+///
+/// The test needs its own server. While any session runs a statement with a character outside `utf8mb3`, MySQL fails
+/// the query for the holder's details, and that failure does clear the cache.
 #[test]
 fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips() {
     let server = Server::start(server().product()).expect("a server");
@@ -96,7 +97,7 @@ fn after_a_timeout_with_a_part_of_a_second_a_section_still_takes_two_round_trips
     }
 }
 
-/// Six of them are of Diesel's transaction, with or without a lock.
+/// Diesel's transaction takes six round trips even without a lock. The lock adds the other two.
 #[test]
 fn a_section_with_a_transaction_takes_eight_round_trips() {
     let (mut conn, name) = (connect(), fresh("cost_transaction"));

@@ -1,4 +1,5 @@
-//! Whichever statement of a locked transaction fails, the result agrees with the table, and the lock is free.
+//! Makes each statement of a locked transaction fail in turn. The result must match the table's contents, and the lock
+//! must be free.
 
 use diesel::{connection::SimpleConnection, result::Error};
 use diesel_named_lock::{NamedLock, NamedLockError};
@@ -20,7 +21,8 @@ fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
             });
             refusal.finish(&mut conn);
             assert_free_soon(&name);
-            // The next user of the connection would commit what was left open.
+            // If a transaction was left open, the connection's next user would commit it. Do the same, so that its row
+            // shows up.
             let _ = conn.batch_execute("COMMIT");
             let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM written WHERE name = '{name}'"));
             assert_eq!(rows == Some(1), matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");

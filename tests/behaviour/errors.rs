@@ -1,4 +1,4 @@
-//! What an error says, and what code can do with it.
+//! Tests the contents, messages and conversions of `NamedLockError`.
 
 use std::{error::Error as _, thread, time::Duration};
 
@@ -21,7 +21,8 @@ fn holder_in(error: &NamedLockError) -> &SessionInfo {
     }
 }
 
-/// MariaDB may omit a session's database and statement while other tests read the [`process_list`].
+/// Provokes timeouts until the error includes the holder's database. MariaDB may omit a session's database and
+/// statement while other tests read the [`process_list`].
 fn timeout_error_with_details(name: &str) -> NamedLockError {
     wait_for_some("the holder's details", || {
         Some(timeout_error(&mut connect(), name)).filter(|error| holder_in(error).database.is_some())
@@ -49,7 +50,7 @@ fn a_timeout_names_the_holder_with_user_host_and_database() {
     assert!(message.contains("try again later"), "{message}");
 }
 
-/// MySQL's `information_schema.PROCESSLIST` fails then.
+/// MySQL's `information_schema.PROCESSLIST` can't be read while any session runs a statement with an emoji.
 #[test]
 fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji() {
     let name = fresh("emoji");
@@ -57,7 +58,7 @@ fn a_timeout_names_the_holder_although_a_session_runs_a_statement_with_an_emoji(
     let mut other = connect();
     let id = id(&mut other);
     thread::scope(|scope| {
-        // Ends by the kill below.
+        // The `kill` below ends this `SLEEP` early.
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) /* 🔒 */").execute(&mut other)));
         wait_until("the statement to run", || is_in_state(id, "User sleep"));
         let error = timeout_error(&mut connect(), &name);
@@ -75,7 +76,7 @@ fn a_timeout_reports_the_holders_current_statement() {
     let mut elsewhere = hold_elsewhere(&name);
     let id = elsewhere.id;
     thread::scope(|scope| {
-        // Ends by the kill below.
+        // The `kill` below ends this `SLEEP` early.
         let busy = scope.spawn(move || drop(sql_query("SELECT SLEEP(60) AS slept").execute(&mut elsewhere.conn)));
         wait_until("the holder to run its statement", || is_in_state(id, "User sleep"));
         let error = timeout_error_with_details(&name);

@@ -1,5 +1,5 @@
-//! The facts about servers and Diesel that this crate relies on. If an upgrade changes one of them, a test fails here
-//! first.
+//! Tests the behaviour of servers, client libraries and Diesel that this crate relies on. If an upgrade changes such
+//! behaviour, a test here shows the cause.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ use testkit::{backend::DbConnection, world::*};
 
 use crate::cost::counters;
 
-/// Why the statement that acquires gives MySQL and MariaDB different timeouts.
+/// Because MySQL rounds timeouts, the acquire statement passes different timeouts to MySQL and MariaDB.
 #[test]
 fn only_mysql_rounds_a_timeout_below_half_a_second_down_to_zero() {
     let name = fresh("rounding");
@@ -34,20 +34,20 @@ fn only_mysql_rounds_a_timeout_below_half_a_second_down_to_zero() {
         start.elapsed() >= Duration::from_millis(450)
     };
     match is_mysql() {
-        // On a busy machine, a response takes its time.
+        // Any one response may be slow on a busy machine, so retry until a fast one arrives.
         true => wait_until("a response at once", || !waits()),
         false => assert!(waits()),
     }
 }
 
-/// How the same statement tells the two apart.
+/// The acquire statement uses a `/*M! … */` comment to distinguish MariaDB from MySQL.
 #[test]
 fn only_mariadb_executes_a_mariadb_specific_comment() {
     let expected = if is_mysql() { 0 } else { 1 };
     assert_eq!(number(&mut connect(), "SELECT 0 /*M! + 1 */ AS number"), Some(expected));
 }
 
-/// Why "for ever" is a large number.
+/// Because MariaDB rejects a negative timeout, the crate implements "wait forever" with a large positive one.
 #[test]
 fn get_lock_with_a_negative_timeout_returns_null_on_mariadb() {
     let name = fresh("negative");
@@ -55,7 +55,8 @@ fn get_lock_with_a_negative_timeout_returns_null_on_mariadb() {
     assert_eq!(number(&mut connect(), &format!("SELECT GET_LOCK('{name}', -1) AS number")), expected);
 }
 
-/// Why `hashed` names are lower case, and `all_of` refuses names that differ only in case.
+/// Because the servers disagree on letter case, `LockName::hashed` returns lowercase names, and `all_of` refuses names
+/// that differ only in case.
 #[test]
 fn lock_names_are_case_sensitive_on_mariadb_only() {
     let name = fresh("case");
@@ -72,7 +73,8 @@ fn accents_unicode_composition_and_trailing_spaces_distinguish_lock_names() {
     }
 }
 
-/// Why a name in another program is best ASCII. (A section sends UTF-8, whatever the session's character set.)
+/// The servers disagree on non-ASCII names from a latin1 client, so a name shared with another program should be ASCII.
+/// This crate always sends UTF-8, whatever the session's character set is.
 #[test]
 fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_bytes_on_mysql() {
     let tail = fresh("latin1");
@@ -85,8 +87,8 @@ fn a_latin1_client_matches_a_lock_name_by_utf8_bytes_on_mariadb_and_by_latin1_by
     }
 }
 
-/// How `all_of` finds one place for all names that MySQL takes for one: by a fixed table (`name/folding.rs`) of what
-/// `char::to_lowercase` gives, its first character.
+/// `all_of` must sort names that MySQL treats as one lock into the same position. It therefore folds case with a fixed
+/// table (`name/folding.rs`), which holds the first character that `char::to_lowercase` returns.
 #[test]
 fn characters_with_the_same_lowercase_on_the_server_have_the_same_lowercase_in_rust() {
     #[derive(QueryableByName)]
@@ -99,7 +101,7 @@ fn characters_with_the_same_lowercase_on_the_server_have_the_same_lowercase_in_r
     let characters: Vec<char> = ('\u{1}'..='\u{FFFF}').collect();
     for chunk in characters.chunks(1000) {
         let text: String = chunk.iter().collect();
-        // What `GET_LOCK` does to a name: its character set, its lower case.
+        // MySQL's `GET_LOCK` normalises a name in this way: it converts the name to `utf8mb3` and then to lowercase.
         let query = "SELECT LOWER(CONVERT(? USING utf8mb3)) AS folded";
         let row: Folded = sql_query(query).bind::<Text, _>(&text).get_result(&mut conn).unwrap();
         assert_eq!(row.folded.chars().count(), chunk.len());
@@ -124,7 +126,7 @@ fn get_lock_folds_case_like_the_lower_function_on_mysql_only() {
     }
 }
 
-/// Why the release looks whether the lock is still held.
+/// Because the server counts acquisitions, the crate checks after a release whether the session still holds the lock.
 #[test]
 fn a_lock_taken_twice_needs_two_releases() {
     let (mut conn, name) = (connect(), fresh("twice"));
@@ -141,7 +143,7 @@ fn a_lock_survives_explicit_and_implicit_ends_of_a_transaction() {
     assert_eq!(get_lock(&mut conn, &name, 0), Some(1));
     let (create, drop) = (format!("CREATE TABLE {table} (a INT)"), format!("DROP TABLE {table}"));
     for statement in ["COMMIT", "ROLLBACK", "BEGIN", &create, &drop] {
-        // A savepoint lasts as long as its transaction, so it shows whether that transaction is still open.
+        // A savepoint ends with its transaction, so `ROLLBACK TO probe` shows whether the transaction is still open.
         conn.batch_execute("BEGIN; SAVEPOINT probe; ROLLBACK TO probe").unwrap();
         conn.batch_execute(statement).unwrap();
         assert!(conn.batch_execute("ROLLBACK TO probe").is_err(), "{statement} did not end the transaction");
@@ -156,7 +158,7 @@ fn a_session_that_ends_frees_its_locks() {
     assert_free_soon(&name);
 }
 
-/// How a connection is marked.
+/// The crate marks a connection as broken by putting its transaction manager into the error state.
 #[test]
 fn diesels_pool_closes_a_connection_whose_transaction_manager_is_in_error() {
     let pool = pool_of_one();
@@ -168,7 +170,8 @@ fn diesels_pool_closes_a_connection_whose_transaction_manager_is_in_error() {
     assert_ne!(id(&mut pool.get().unwrap()), before);
 }
 
-/// Why a connection that can't be vouched for is marked, instead of left to the pool.
+/// Because the pool would reuse a dead connection, the crate itself marks a connection as broken if its state is
+/// uncertain.
 #[test]
 fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
     let pool = Pool::builder().max_size(1).test_on_check_out(false).build(Manager::new(server().url())).unwrap();
@@ -181,7 +184,7 @@ fn diesels_pool_does_not_notice_at_check_in_that_a_session_was_killed() {
     assert!(sql_query("DO 0").execute(&mut pool.get().unwrap()).is_err(), "the dead connection is served again");
 }
 
-/// How the prepared statements are forgotten.
+/// The crate clears Diesel's statement cache by disabling it and enabling it again.
 #[test]
 fn switching_diesels_statement_cache_off_and_on_empties_it() {
     let mut conn = connect();
@@ -190,7 +193,7 @@ fn switching_diesels_statement_cache_off_and_on_empties_it() {
     run_cached_query(&mut conn);
     let warm = prepared(&mut conn);
     run_cached_query(&mut conn);
-    // Reading the counter is a prepare, too.
+    // The one extra prepare comes from the query that reads the counter.
     assert_eq!(prepared(&mut conn), warm + 1);
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     conn.set_prepared_statement_cache_size(CacheSize::Unbounded);
@@ -198,7 +201,7 @@ fn switching_diesels_statement_cache_off_and_on_empties_it() {
     assert_eq!(prepared(&mut conn), warm + 3);
 }
 
-/// How a test transaction is told from an open one.
+/// The crate uses `is_broken_transaction_manager` to distinguish a test transaction from an ordinary open one.
 #[test]
 fn diesel_reports_an_open_transaction_as_broken_but_not_a_test_transaction() {
     let mut conn = connect();
@@ -209,7 +212,7 @@ fn diesel_reports_an_open_transaction_as_broken_but_not_a_test_transaction() {
     assert!(AnsiTransactionManager::is_broken_transaction_manager(&mut conn));
 }
 
-/// Why sections clean up by themselves: at check-in, Diesel and r2d2 see neither a lock nor a raw `BEGIN`.
+/// At check-in, Diesel and r2d2 notice neither a held lock nor a raw `BEGIN`, so a section has to clean up by itself.
 #[test]
 fn a_connection_keeps_its_locks_when_it_returns_to_the_pool() {
     let (pool, name) = (pool_of_one(), fresh("leak"));
@@ -226,7 +229,8 @@ fn run_cached_get_lock(conn: &mut DbConnection, name: &str) -> QueryResult<Optio
     diesel::select(cached_get_lock(name, NEVER.as_secs() as i32)).get_result(conn)
 }
 
-/// Why the statement cache is emptied after a failure: this is what happens otherwise, on every deadlock.
+/// The crate clears the statement cache after a failed statement. Otherwise, with libmariadb, every retry after a
+/// deadlock would hang as it does in this test.
 #[test]
 fn retrying_a_failed_cached_get_lock_hangs_with_libmariadb_only() {
     let with_libmariadb = fs::read_to_string("/proc/self/maps").unwrap().contains("libmariadb");
@@ -242,16 +246,16 @@ fn retrying_a_failed_cached_get_lock_hangs_with_libmariadb_only() {
             if run_cached_get_lock(&mut conn, &wanted).is_err() {
                 let (retries, retried) = mpsc::channel();
                 victims.send((id, retried)).unwrap();
-                // A name that is free.
+                // The retry requests a free lock, so the server has no reason to make it wait.
                 let _ = retries.send(run_cached_get_lock(&mut conn, &fresh("hang_retry")));
             }
         });
     }
     let (id, retried) = victim.recv_timeout(SOON).expect("a deadlock has a victim");
-    // A response may take its time on a busy machine.
+    // If no hang is expected, allow plenty of time, because a response may be slow on a busy machine.
     let limit = if with_libmariadb { Duration::from_secs(2) } else { SOON };
     let hangs = retried.recv_timeout(limit).is_err();
-    // Ends the hang.
+    // Killing the session unblocks the thread that hangs.
     let _ = connect().batch_execute(&format!("KILL {id}"));
     assert_eq!(hangs, with_libmariadb, "the client library has changed: see `driver::cache`");
 }

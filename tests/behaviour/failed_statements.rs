@@ -1,4 +1,7 @@
-//! After a cached statement has failed, the next section can execute it. Only a failed statement costs round trips.
+//! Tests that a section can execute a cached statement that has failed earlier.
+//!
+//! The crate clears the statement cache for this purpose, because the client library may otherwise hang or repeat the
+//! old error. That must cost extra round trips only if a statement has really failed.
 
 use std::{
     cell::Cell,
@@ -31,7 +34,7 @@ type Pooled = PooledConnection<Manager>;
 type Query = fn(&mut Pooled) -> QueryResult<f64>;
 type Method = fn(&NamedLock, &Pool<Manager>, Query) -> QueryResult<f64>;
 
-/// The forms that see the closure's `Err`.
+/// The ways to run a section in which the crate sees whether the closure returned `Err`.
 const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| lock.run(&mut pool.get().unwrap(), query),
     |lock, pool, query| lock.try_run(&mut pool.get().unwrap(), query).map(Option::unwrap),
@@ -46,6 +49,7 @@ const FALLIBLE_METHODS: [Method; 11] = [
     |lock, pool, query| NamedLockPool::new(pool.clone()).acquire(lock)?.transaction(query),
 ];
 
+/// The ways to run a section in which the crate can't see the query's result.
 const OTHER_METHODS: [Method; 4] = [
     |lock, pool, query| lock.section(&mut pool.get().unwrap(), query)?.value,
     |lock, pool, query| query(&mut lock.acquire(pool.get().unwrap()).unwrap()),
@@ -66,7 +70,8 @@ fn fail_without_sql_error(conn: &mut Pooled) -> QueryResult<f64> {
     same_query(conn).and(Err(NotFound))
 }
 
-/// In each form, runs a section with `fail` and checks its result. The session can then execute that statement again.
+/// Runs `fail` in a section with each of the `methods`, and checks the result with `is_expected`. Then asserts that the
+/// same session can execute the failed statement again.
 fn assert_cache_is_cleared(methods: &'static [Method], fail: Query, is_expected: fn(QueryResult<f64>) -> bool) {
     assert_no_hang(move || {
         let (lock, pool) = (lock(), pool_of_one());
@@ -118,7 +123,8 @@ fn the_next_section_clears_the_cache_after_a_failure_between_two_sections() {
     });
 }
 
-/// On MySQL, the timeout is a failed statement of the crate, which must not hide the closure's.
+/// On MySQL, a fractional timeout makes one of the crate's own statements fail. That failure must not make the crate
+/// forget the closure's earlier failed statement.
 #[test]
 fn a_timeout_of_an_inner_section_leaves_no_failed_statement_in_the_cache() {
     assert_no_hang(|| {
@@ -141,7 +147,8 @@ fn retry(conn: &mut DbConnection) -> QueryResult<f64> {
 fn an_idle_limit_ends_the_hang_of_a_retry_inside_the_closure() {
     assert_no_hang(|| {
         let lock = lock().idle_limit(Duration::from_secs(1));
-        // With libmariadb this ends as an error, and libmysqlclient does not hang at all.
+        // The result depends on the client library. With libmariadb, the retry hangs and then fails. With
+        // libmysqlclient, it doesn't hang at all.
         let _ = lock.run(&mut connect(), retry);
         assert_free_soon(lock.names()[0].as_str());
     });
@@ -175,7 +182,8 @@ fn assert_only_the_duplicate_is_refused(insert: fn(&mut DbConnection, i32) -> Qu
     });
 }
 
-/// libmysqlclient would repeat the error for each later id. `tests/run --bundled` uses that library.
+/// If the failed statement stayed in the cache, libmysqlclient would repeat its error for each later id. `tests/run
+/// --bundled` tests with that library.
 #[test]
 fn a_handled_duplicate_key_does_not_fail_later_inserts() {
     assert_only_the_duplicate_is_refused(|conn, id| {
@@ -183,7 +191,7 @@ fn a_handled_duplicate_key_does_not_fail_later_inserts() {
     });
 }
 
-/// Diesel has `RETURNING` only for its backend `Mariadb`.
+/// A hand-written `INSERT … RETURNING`, because Diesel supports `RETURNING` only with its `Mariadb` backend.
 #[derive(QueryId)]
 struct InsertReturning(i32);
 
@@ -209,7 +217,8 @@ fn a_handled_duplicate_key_does_not_hang_later_inserts_that_return_rows() {
     let database = database();
     let mut conn = database.connect();
     conn.batch_execute("CREATE TABLE orders (id INT)").unwrap();
-    // Diesel 2.3.0 reads the columns before the execution, when the server has not sent them yet.
+    // Diesel 2.3.0 can't load these rows, because it reads the column metadata before executing the statement, when the
+    // server hasn't sent any yet.
     if matches!(insert(&mut conn, 1), Err(DeserializationError(_))) {
         return skip("a Diesel that can read the rows of INSERT … RETURNING");
     }
@@ -228,8 +237,8 @@ fn a_failed_transaction_of_a_guard_can_be_retried() {
     });
 }
 
-/// Runs each query in a section that hands the lock to the next one. Returns the results, and the statements that the
-/// session has prepared.
+/// Runs each query in its own section of a `NamedLockPool`, where each section hands the lock and the connection to the
+/// next. Returns the results, and the number of statements that the session has prepared.
 fn hand_off_between(is_grouped: bool, queries: &[Query]) -> (Vec<QueryResult<f64>>, i64) {
     let builder = NamedLockPool::builder(pool_of_one()).max_hand_off_time(NEVER);
     let (locks, lock) = (if is_grouped { builder.group_confirmation() } else { builder }.build(), lock());
@@ -263,7 +272,8 @@ fn an_error_without_a_failed_statement_keeps_the_cache_at_a_hand_off() {
     assert_eq!(prepared, hand_off_between(false, &[same_query, same_query]).1);
 }
 
-/// Returns the executions and prepares that `work` adds on a pool of one. Each is a round trip.
+/// Returns how many statements are executed and prepared during `work`, including those that read the counters. `pool`
+/// must have only one connection.
 fn round_trips_on(pool: &Pool<Manager>, work: impl FnOnce()) -> (i64, i64) {
     let counts = || statement_counts(&mut pool.get().unwrap());
     let before = counts();
@@ -274,14 +284,16 @@ fn round_trips_on(pool: &Pool<Manager>, work: impl FnOnce()) -> (i64, i64) {
 
 #[test]
 fn an_error_without_a_failed_statement_costs_no_round_trip() {
-    // What is left of a finite timeout may need another statement.
+    // Wait forever, because the remainder of a finite timeout may need a different prepared statement, which would
+    // change the counts.
     let (lock, pool) = (lock().wait_forever(), pool_of_one());
     for (index, method) in FALLIBLE_METHODS.iter().chain(&OTHER_METHODS).enumerate() {
         let succeed = || assert_eq!(method(&lock, &pool, same_query), Ok(1.0));
         let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
         succeed();
         let (executed, prepared) = round_trips_on(&pool, succeed);
-        // A prepared transaction ends with Diesel's `ROLLBACK`, which takes three round trips, and its `COMMIT` one.
+        // Method 3 uses `prepared_transaction`. Its commit takes one round trip, but on failure it uses Diesel's
+        // `ROLLBACK`, which takes three.
         let rollback = if index == 3 { 2 } else { 0 };
         assert_eq!(round_trips_on(&pool, fail), (executed + rollback, prepared), "form {index}");
         assert_eq!(round_trips_on(&pool, succeed), (executed, prepared), "form {index}");
@@ -329,7 +341,7 @@ fn application_hook(event: InstrumentationEvent<'_>) {
 
 #[test]
 fn an_application_hook_is_kept_and_makes_every_error_clear_the_cache() {
-    // The default is global, but the connections of other tests must not get a hook.
+    // The default hook applies to the whole process. A thread-local flag keeps it off the connections of other tests.
     set_default_instrumentation(|| WANTS_DEFAULT_HOOK.get().then(|| Box::new(application_hook) as _)).unwrap();
     assert_no_hang(|| {
         let (lock, mut before, mut after) = (lock(), connect(), connect());
@@ -381,12 +393,14 @@ fn a_default_pool_stays_usable_through_200_row_deadlocks_and_row_lock_timeouts()
     });
 }
 
-/// Each client has a name of its own, and the 20 members from the id `first` on.
+/// Provokes ten row deadlocks and ten row lock timeouts inside sections, and checks that the next section works after
+/// each one. Every caller gets its own lock name, and uses only the 20 members whose ids start at `first`.
 fn provoke_20_conflicts(database: &Database, pool: &Pool<Manager>, first: i32) {
     let (name, mut rival) = (LockName::new(fresh("members")).unwrap(), database.connect());
     let [ours, theirs] = [first, first + 1].map(|id| format!("{id}@example.org"));
     for is_deadlock in [true, false].repeat(10) {
-        // The server rolls back the transaction that has changed fewer rows.
+        // In a deadlock, the server rolls back the transaction that has changed fewer rows. The rival changes ten rows,
+        // so that the section is the victim.
         rival.batch_execute("BEGIN").unwrap();
         for id in first + 2..first + 12 {
             rival.batch_execute(&format!("UPDATE members SET visits = visits + 1 WHERE id = {id}")).unwrap();

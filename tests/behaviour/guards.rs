@@ -1,4 +1,4 @@
-//! Locks that are held for as long as a value lives.
+//! Tests `NamedLockGuard`, which holds a lock until it is released or dropped.
 
 use std::{
     mem,
@@ -286,7 +286,6 @@ fn a_guards_transaction_is_committed_or_rolled_back() {
     assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")), Some(1));
 }
 
-/// Panics at every statement.
 struct PanicsOnStatement;
 
 impl Instrumentation for PanicsOnStatement {

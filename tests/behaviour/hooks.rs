@@ -1,4 +1,5 @@
-//! Diesel calls hooks of the application (`Instrumentation`) around every statement, also around ours. They may panic.
+//! Tests sections whose connection has a hook (`Instrumentation`) that panics. Diesel calls the application's hook
+//! around every statement, including the crate's own.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -16,7 +17,8 @@ use diesel_named_lock::{NamedLockError, NamedLockExt};
 
 use testkit::{backend::DbConnection, world::*};
 
-/// Panics at the n-th end of a statement, and at every later one if it is persistent.
+/// A hook that panics when statement number `countdown` finishes. If `persistent` is set, it also panics after every
+/// later statement.
 struct PanickingHook {
     countdown: Arc<AtomicI32>,
     persistent: bool,
@@ -33,6 +35,7 @@ impl Instrumentation for PanickingHook {
     }
 }
 
+/// Runs an empty section with a [`PanickingHook`] installed, and returns whether the section panicked.
 fn section_with_panicking_hook(conn: &mut DbConnection, name: &str, countdown: i32, persistent: bool) -> bool {
     let countdown = Arc::new(AtomicI32::new(countdown));
     conn.set_instrumentation(PanickingHook { countdown, persistent });
@@ -55,8 +58,8 @@ fn the_lock_is_free_after_a_hook_panics_at_the_acquire_or_the_release() {
     }
 }
 
-/// The inner section must not release the outer section's lock. So that the outer one can't continue without it, it
-/// loses its session.
+/// The inner section must not release the outer section's lock. It kills the session instead, so that the outer section
+/// can't continue without the lock.
 #[test]
 fn a_hook_panic_during_a_refused_re_entry_kills_the_outer_sections_session() {
     let (mut conn, name) = (connect(), fresh("hook_outer"));

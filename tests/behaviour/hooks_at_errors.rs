@@ -1,4 +1,4 @@
-//! Hooks of the application that panic when a statement has failed.
+//! Tests a hook (`Instrumentation`) that panics when one of the crate's statements fails.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,7 +24,8 @@ impl Instrumentation for PanicsAtErrors {
     }
 }
 
-/// With libmariadb, a statement that failed waits for ever if it is executed again from Diesel's cache.
+/// With libmariadb, a failed statement hangs forever if it is executed again from Diesel's cache. The hook's panic must
+/// not prevent the crate from evicting that statement.
 #[test]
 fn a_hook_that_panics_at_a_deadlock_leaves_no_statement_that_hangs() {
     let (first, second, third) = (fresh("hook_first"), fresh("hook_second"), fresh("hook_third"));

@@ -1,4 +1,5 @@
-//! Hosts that vanish: how long their locks outlive them.
+//! Tests the idle limit, which shortens a session's timeouts so that the server frees the locks of an unreachable
+//! client.
 
 use std::{
     mem,
@@ -34,10 +35,11 @@ use testkit::round_trips::{round_trips_of, statement_counts};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// A thread of a busy machine may stand still for seconds, which must not end a session before its time.
+/// The limit is several seconds long, because a thread on a busy machine may stall for seconds, and such a stall must
+/// not end its session.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
-/// The server ends the session after the bound, and takes a moment for it, longer on a busy machine. Its own timeouts
-/// are half a minute or more.
+/// The extra time that the server may need to end a session after the idle limit, especially on a busy machine. The
+/// server's default timeouts are at least 30 seconds, so they can't make a test pass.
 const MARGIN: Duration = Duration::from_secs(10);
 
 fn limit(duration: Duration) -> IdleLimit {
@@ -48,12 +50,12 @@ fn limited(name: &str) -> NamedLock {
     limited_to(IDLE_LIMIT, name)
 }
 
-/// By `SOON`, the server does not end the session of a test that is late on a busy machine.
+/// Returns a lock with the given idle limit. Tests whose session must survive pass `SOON`, which leaves room for delays
+/// on a busy machine.
 fn limited_to(duration: Duration, name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(SOON).idle_limit(duration)
 }
 
-/// `wait_timeout`, `net_read_timeout`, `net_write_timeout`.
 fn timeouts<C: NamedLockConnection<Db>>(conn: &mut C) -> [i64; 3] {
     ["wait_timeout", "net_read_timeout", "net_write_timeout"]
         .map(|name| number(conn, &format!("SELECT CAST(@@{name} AS SIGNED) AS number")).unwrap())
@@ -95,7 +97,10 @@ fn a_pools_idle_limit_adds_four_round_trips_to_a_new_connection() {
     assert_eq!((limited.0 - plain.0, limited.1 - plain.1), (2, 2));
 }
 
-/// A waiter gets the lock soon after the holder's host has vanished. `section` says when it does.
+/// Asserts that a waiter gets the lock within the idle limit (plus a margin) after the holder is cut off from the
+/// server.
+///
+/// `section` must acquire the lock through the given proxy, and then call its second argument to start the partition.
 fn assert_waiter_gets_lock_after_partition(
     name: &str,
     section: impl FnOnce(&Proxy, &(dyn Fn() + Sync)) -> Outcome<()> + Send,
@@ -109,11 +114,12 @@ fn assert_waiter_gets_lock_after_partition(
             partition_sender.send(()).unwrap();
         };
         let partitioned = scope.spawn(move || section(network, &cut_off));
-        // Told by the section: a look at the server might come when the lock is free again.
+        // Wait for the section's signal. Polling the server for the holder would be unreliable, because the lock might
+        // already be free again.
         partition_receiver.recv().expect("the section");
         let start = Instant::now();
         let outcome: Outcome<_> = waiter.with_named_lock(name, SOON, |_| Ok(start.elapsed()));
-        // Its host is not really gone: it hears now what has become of it.
+        // Close the partitioned connection, so that the holder's section stops waiting and returns.
         network.close();
         let outcome = (outcome, partitioned.join().unwrap());
         assert!(
@@ -160,7 +166,7 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_between_two_pings() {
     });
 }
 
-/// The server is about to write more than the network's buffers hold.
+/// The response is larger than the network buffers, so the server blocks while writing it to the partitioned client.
 #[test]
 fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
     let (name, pause) = (fresh("vanishes_response"), fresh("vanishes_pause"));
@@ -174,7 +180,8 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_during_a_response() {
                     cut_off();
                     release_lock(&mut elsewhere.conn, &pause);
                 });
-                // Three rows of 15 MB, which wait until the host has vanished.
+                // The query returns three rows of 15 MB. Its `GET_LOCK` delays the response until the partition has
+                // begun.
                 conn.batch_execute(&format!(
                     "SELECT REPEAT('x', 15000000) FROM \
                      (SELECT GET_LOCK('{pause}', 60) UNION ALL SELECT 1 UNION ALL SELECT 1) three"
@@ -197,13 +204,14 @@ fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() 
         let partitioned = scope.spawn(|| limited(&name).run(&mut conn, |_| Outcome::Ok(())));
         wait_until_waiting(own_id);
         network.partition();
-        // Behind it in the server's queue.
+        // The second waiter queues behind the partitioned one on the server.
         let next = scope.spawn(|| next.with_named_lock(&name, SOON, |_| Outcome::Ok(Instant::now())));
         wait_until_waiting(id_of_next);
         let start = Instant::now();
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
         let granted = next.join();
-        // A failure before this would leave the scope waiting for the section in the partition.
+        // Close the network before any assertion. After a failed assertion, the scope would otherwise keep waiting for
+        // the partitioned thread.
         network.close();
         let kept = granted.unwrap().unwrap() - start;
         assert!(partitioned.join().unwrap().is_err());
@@ -287,7 +295,6 @@ fn the_timeouts_of_a_connection_that_was_swapped_in_are_left_alone() {
     assert_eq!(timeouts(&mut conn), before);
 }
 
-/// A hook of the application.
 struct PanicsOnSet;
 
 impl Instrumentation for PanicsOnSet {
@@ -299,7 +306,7 @@ impl Instrumentation for PanicsOnSet {
     }
 }
 
-/// The server does not end the session while a test waits for it.
+/// The limit is so long that it can't be what ends the session while a test waits for the crate to kill it.
 fn limited_to_an_hour(name: &str) -> NamedLock {
     limited_to(NEVER, name)
 }
@@ -376,7 +383,8 @@ impl HandleLockEvent for HandOffs {
     }
 }
 
-/// Between two sections of a hand-off, the session would not be bounded.
+/// If a `NamedLockPool` passed the held lock from one section to the next, the session would hold it without an idle
+/// limit in between.
 #[test]
 fn a_section_with_an_idle_limit_takes_no_part_in_hand_offs() {
     let (pool, name, hand_offs) = (pool_of_one(), LockName::new(fresh("bound_pool")).unwrap(), HandOffs::default());

@@ -1,4 +1,5 @@
-//! A connection that the crate marks broken does not stay in a pool whose `has_broken` is always false.
+//! Tests that a connection marked as broken does not stay in a pool whose manager always returns `false` from
+//! `has_broken`.
 
 use std::{
     mem,

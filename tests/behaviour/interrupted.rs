@@ -1,4 +1,4 @@
-//! Statements of a section that are killed, cut short by a time limit, or chosen as a deadlock's victim.
+//! Tests sections whose statements are killed, exceed a time limit, or become the victim of a deadlock.
 
 use std::{
     sync::{
@@ -18,7 +18,8 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// Runs a waiting section, lets `disturb` do something to its session, and returns the outcome and the connection.
+/// Starts a section, and calls `disturb` with its connection id once it is waiting for the lock. Returns the section's
+/// outcome and its connection.
 fn interrupt_waiter(name: &str, timeout: Duration, disturb: impl FnOnce(u64)) -> (Outcome<()>, DbConnection) {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -74,7 +75,8 @@ fn a_session_killed_while_waiting_is_broken_and_the_pool_replaces_it() {
     assert_healthy(&pool, &name);
 }
 
-/// MySQL's `max_execution_time` does not: see `session_settings`.
+/// `max_statement_time` exists only on MariaDB. MySQL's `max_execution_time` does not end the wait, as the
+/// `session_settings` module tests.
 #[test]
 fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
     if is_mysql() {
@@ -88,7 +90,7 @@ fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
         Err(NamedLockError::Interrupted { waited, .. }) => assert!(waited < SOON, "{waited:?}"),
         other => panic!("{other:?}"),
     }
-    // On a busy machine, the limit could also cut short a statement that does not wait.
+    // Remove the limit, because on a busy machine it could also interrupt a statement that isn't waiting for a lock.
     conn.batch_execute("SET max_statement_time = 0").unwrap();
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
@@ -97,7 +99,8 @@ fn max_statement_time_ends_the_wait_with_interrupted_instead_of_timeout() {
     assert_free(&name);
 }
 
-/// MySQL waits for a part of a second by a time limit, whose error looks the same in such a session.
+/// On MySQL, the crate implements a fractional timeout with a statement time limit. With `max_error_count = 0`, the
+/// error number is unavailable, so an expired limit looks the same as `KILL QUERY`.
 #[test]
 fn an_interrupted_wait_is_not_reported_as_a_timeout_with_max_error_count_zero() {
     let (mut conn, name) = (connect(), fresh("unrecorded"));
@@ -111,7 +114,8 @@ fn an_interrupted_wait_is_not_reported_as_a_timeout_with_max_error_count_zero() 
     assert!(matches!(outcome, Err(NamedLockError::Interrupted { .. })), "{outcome:?}");
 }
 
-/// Two sessions take two locks in opposite orders, until each has had its turn at both.
+/// Acquires `first` and then `second`, and retries after each deadlock. Two threads call this with the names in
+/// opposite orders. Returns the connection and the number of deadlocks.
 fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (DbConnection, u32) {
     let mut conn = connect();
     let mut deadlocks = 0;
@@ -133,7 +137,7 @@ fn lock_both_with_retries(first: &str, second: &str, both_hold: &Barrier) -> (Db
     }
 }
 
-/// If a failed statement stays in the cache, libmariadb waits for ever for the response to the retry.
+/// If the failed statement stayed in the cache, libmariadb would hang forever on the retry.
 #[test]
 fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() {
     with_time_limit("two sessions to get out of a deadlock", || {
@@ -156,10 +160,11 @@ fn a_deadlock_is_reported_at_once_and_a_retry_on_the_same_connection_succeeds() 
     });
 }
 
-/// Runs `test` on a thread of its own, so that a hang fails with a message.
+/// Runs `test` on a separate thread, so that a hang becomes a failure with a message.
 #[track_caller]
 fn with_time_limit(what: &str, test: impl FnOnce() + Send + 'static) {
-    // The start of the server must not count, and a wait inside `test` must fail first, with its own message.
+    // Start the server first, so that its startup doesn't count against the limit. The limit exceeds `PATIENCE`, so
+    // that a wait inside `test` fails first, with a more specific message.
     server();
     let limit = PATIENCE + SOON;
     let (done, end) = mpsc::channel();
@@ -176,12 +181,13 @@ fn with_time_limit(what: &str, test: impl FnOnce() + Send + 'static) {
 fn kill_queries_until(stop: &AtomicBool, id: u64) {
     let mut killer = connect();
     while !stop.load(Ordering::Relaxed) {
-        // The session may be gone.
+        // Ignore errors, because the target session may already have ended.
         let _ = killer.batch_execute(&format!("KILL QUERY {id}"));
     }
 }
 
-/// As many in a row as a query survives for certain: it is asked twenty times, and one of those falls into the pause.
+/// Sends `KILL QUERY` in bursts of 15, with a pause after each burst. The crate tries a query 20 times, so one of the
+/// attempts falls into a pause and succeeds.
 fn kill_queries_in_bursts_until(stop: &AtomicBool, id: u64) {
     let mut killer = connect();
     while !stop.load(Ordering::Relaxed) {
@@ -192,7 +198,6 @@ fn kill_queries_in_bursts_until(stop: &AtomicBool, id: u64) {
     }
 }
 
-/// What became of the sections under a rain of `KILL QUERY`.
 #[derive(Debug, Default)]
 struct OutcomeCounts {
     ok: u32,
@@ -203,7 +208,6 @@ struct OutcomeCounts {
 }
 
 impl OutcomeCounts {
-    /// Sections that came through, and statements that were killed.
     fn has_success_and_failure(&self) -> bool {
         self.ok > 0 && self.interrupted + self.lost + self.work_failed > 0
     }
@@ -220,10 +224,12 @@ impl OutcomeCounts {
     }
 }
 
-/// Sections on one connection, one after the other, while one session kills their statements and another one takes
-/// the lock now and then, so that there is waiting and a moment of the grant.
+/// Runs many sections while another session keeps sending `KILL QUERY`, and asserts that the lock is never leaked.
+///
+/// A third session competes for the lock, so that `KILL QUERY` can also hit a section while it waits or just as the
+/// lock is granted.
 fn run_under_kill_query(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> QueryResult<()>) {
-    // On a busy machine, the rival may stall while it holds the lock.
+    // Use a long timeout, because the competing session may stall on a busy machine while it holds the lock.
     let lock = lock.clone().timeout(PATIENCE);
     let name = lock.names()[0].as_str();
     let mut counts = OutcomeCounts::default();
@@ -243,12 +249,12 @@ fn run_under_kill_query(lock: &NamedLock, work: impl Fn(&mut DbConnection) -> Qu
                     }
                 }
             });
-            // The other threads must also end if an assertion fails.
+            // Stop the other threads even if an assertion fails, because the scope waits for them.
             let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
             (0..100).for_each(|_| counts.add(lock.run(&mut conn, |conn| Ok(work(conn)?))));
         });
         assert_free_soon(name);
-        // Once it is dry, the connection either works or says that it does not.
+        // Now that no more queries are killed, the connection must either work or be reported as `Broken`.
         let after: Outcome<()> = lock.run(&mut conn, |_| Ok(()));
         assert!(matches!(after, Ok(()) | Err(NamedLockError::Broken { .. })), "{after:?}");
         assert_free_soon(name);
@@ -282,7 +288,8 @@ fn queries_killed_at_any_moment_of_a_transaction_neither_hang_nor_leak() {
     });
 }
 
-/// Whose lock it is, is never in doubt: the outer section's.
+/// The inner section acquires nothing, so an interruption never leaves any doubt that the lock belongs to the outer
+/// section.
 #[test]
 fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
     with_time_limit("inner sections under KILL QUERY", || {
@@ -292,15 +299,16 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
         let outcome: Outcome<()> = lock.run(&mut conn, |conn| {
             thread::scope(|scope| {
                 scope.spawn(|| kill_queries_in_bursts_until(&stop, own_id));
-                // The other thread must also end if an assertion fails.
+                // Stop the killing thread even if an assertion fails, because the scope waits for it.
                 let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
                 let start = Instant::now();
                 let mut counts = OutcomeCounts::default();
                 while start.elapsed() < Duration::from_secs(1)
                     || (!counts.has_success_and_failure() && start.elapsed() < PATIENCE)
                 {
-                    // On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait.
-                    // On MySQL 5.7, an interrupted `SLEEP` only returns 1.
+                    // The query sleeps, because on MariaDB 10.5 `KILL QUERY` only interrupts statements that wait.
+                    // `SLEEP` is in the `WHERE` clause, because on MySQL 5.7 an interrupted `SLEEP` just returns 1
+                    // instead of failing.
                     let sleep =
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
                     counts.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));
@@ -314,13 +322,14 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
             assert_eq!(holder(lock.names()[0].as_str()), Some(own_id));
             Ok(())
         });
-        // The last `KILL QUERY` may have interrupted the release.
+        // `Lost` is acceptable, because the last `KILL QUERY` may have interrupted the outer release.
         assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Lost { .. })), "{outcome:?}");
         assert_free_soon(lock.names()[0].as_str());
     });
 }
 
-/// A release that is interrupted for ever gives no way out but to end the session.
+/// The proxy interrupts every `RELEASE_LOCK`, so the crate can free the lock only by killing its own session. That must
+/// succeed even while three threads keep sending `KILL QUERY`.
 #[test]
 fn a_lock_that_cannot_be_released_is_freed_despite_repeated_kill_query() {
     for _ in 0..50 {

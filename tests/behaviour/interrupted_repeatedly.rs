@@ -1,5 +1,5 @@
-//! `KILL QUERY` at each statement of a section, several times in a row: no healthy session is killed, and the outcome
-//! is right.
+//! Interrupts each statement of a section several times in a row, as `KILL QUERY` would. The section must return the
+//! right result, and must not kill a healthy session.
 
 use std::{mem, thread, time::Duration};
 
@@ -16,7 +16,7 @@ type Outcome<T> = Result<T, NamedLockError>;
 
 const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
-/// One section whose statements are interrupted so many times in a row.
+/// A fixture with two lock names and a proxy that can interrupt `times` statements in a row.
 struct Interrupted {
     proxy: InterruptingProxy,
     times: u32,
@@ -34,7 +34,7 @@ impl Interrupted {
         DbConnection::establish(self.proxy.url()).expect("a connection through the proxy")
     }
 
-    /// From now on. May end a section's work.
+    /// Interrupts the next `times` statements. Returns `Ok`, so that a section's closure can end with this call.
     fn interrupt(&self) -> Outcome<()> {
         self.interrupt_at("")
     }
@@ -57,8 +57,8 @@ impl Interrupted {
     }
 }
 
-/// Runs `section` on a connection of its own, for each number of interruptions. What is held afterwards is checked
-/// here.
+/// Runs `section` on a new connection for each number of interruptions. After each run, asserts that all interruptions
+/// happened and that both locks are free.
 fn for_each_interruption_count(place: &str, section: impl Fn(&Interrupted, &mut DbConnection)) {
     for times in INTERRUPTION_COUNTS {
         let interrupted = Interrupted::new(times);
@@ -73,7 +73,7 @@ fn for_each_interruption_count(place: &str, section: impl Fn(&Interrupted, &mut 
 
 type Section = fn(&Interrupted, &mut DbConnection) -> Outcome<()>;
 
-/// Each ends as if nothing had happened.
+/// Sections that must succeed despite the interruptions. Each label names the statement that is interrupted.
 const SECTIONS: [(&str, Section); 13] = [
     ("the release", |interrupted, conn| interrupted.lock().run(conn, |_| interrupted.interrupt())),
     ("the release of several", |interrupted, conn| interrupted.both().run(conn, |_| interrupted.interrupt())),
@@ -171,7 +171,8 @@ fn wait_timeout(conn: &mut DbConnection) -> Option<i64> {
     number(conn, "SELECT CAST(@@wait_timeout AS SIGNED) AS number")
 }
 
-/// The lock is in doubt then, but the session also holds that of the outer section.
+/// After the interruption, the crate has to find out whether the inner lock was granted. It must not simply kill the
+/// session, which also holds the outer section's lock.
 #[test]
 fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
     for_each_interruption_count("the acquire, and what settles it", |interrupted, conn| {
@@ -189,7 +190,8 @@ fn an_interrupted_inner_acquire_does_not_affect_the_outer_section() {
     });
 }
 
-/// Documented in the guide on guarantees. The session may hold the lock for an outer section, so it can't be released.
+/// The crate can't tell whether the lock was just granted or was already held for an outer section, so it can't safely
+/// release the lock. docs/guarantees.md documents that the session is killed instead.
 #[test]
 fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_lock() {
     let interrupted = Interrupted::new(1);
@@ -209,7 +211,8 @@ fn an_acquire_interrupted_after_the_grant_kills_the_session_and_loses_the_outer_
     assert_free_soon(outer_name);
 }
 
-/// It has asked before whether the session holds the lock.
+/// A re-entrant section checks beforehand whether the session holds the lock. It therefore knows that the grant is new,
+/// and can safely release the lock.
 #[test]
 fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_the_session() {
     let interrupted = Interrupted::new(1);
@@ -237,7 +240,8 @@ fn a_re_entrant_acquire_interrupted_after_the_grant_releases_the_lock_and_keeps_
     assert_eq!(id(&mut conn), own_id);
 }
 
-/// Nothing tells it from a lock that was lost.
+/// When the crate retries the release, it finds the lock free. It can't distinguish that from a lock that was lost
+/// during the section.
 #[test]
 fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session() {
     let interrupted = Interrupted::new(1);
@@ -252,7 +256,8 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
     assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own_id));
 }
 
-/// More interruptions in a row than there are attempts. Documented in the guides on guarantees and on errors.
+/// The proxy interrupts the query 30 times, but the crate makes only 20 attempts. docs/guarantees.md documents the
+/// result.
 #[test]
 fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_the_outer_lock() {
     const INTERRUPTS: u32 = 30;
@@ -274,7 +279,8 @@ fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_th
     assert!(matches!(next, Err(NamedLockError::Broken { .. })), "{next:?}");
 }
 
-/// After every attempt at a release.
+/// The proxy first interrupts every attempt to release the lock, which makes the crate kill its session. The proxy then
+/// interrupts that `KILL` several times as well.
 #[test]
 fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
     const RELEASES: u32 = 1 + ATTEMPTS;
@@ -284,7 +290,7 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
         let mut conn = interrupted.connect();
         let own_id = id(&mut conn);
         let outcome: Outcome<_> = interrupted.lock().run(&mut conn, |_| {
-            // The `KILL` calls a lock function, too.
+            // The pattern also matches the `KILL` statement, which finds the session's id with `GET_LOCK`.
             interrupted.proxy.interrupt(RELEASES + times, "_LOCK(");
             Ok(())
         });
@@ -298,7 +304,8 @@ fn a_session_that_cannot_release_is_killed_although_the_kill_is_interrupted() {
     }
 }
 
-/// Diesel's own, and what this crate asks before it.
+/// The pattern `ROLLBACK` interrupts Diesel's rollback. The empty pattern interrupts the query that the crate sends
+/// before the rollback.
 #[test]
 fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
     for sql in ["", "ROLLBACK"] {
@@ -318,7 +325,7 @@ fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
     }
 }
 
-/// The session that was swapped out holds the lock, so it is the one to be killed.
+/// The swapped-out session still holds the lock, so the crate must kill that session and not the swapped-in one.
 #[test]
 fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
     for sql in ["", "KILL "] {
@@ -365,7 +372,7 @@ fn the_transaction_of_a_swapped_in_connection_stays_open_despite_interruptions()
     });
 }
 
-/// The first release has shown that the lock was held to the end.
+/// The first `RELEASE_LOCK` succeeds, which already proves that the session held the lock until the section ended.
 #[test]
 fn a_lock_held_twice_is_not_lost_if_its_last_release_is_interrupted_after_taking_effect() {
     let interrupted = Interrupted::new(1);

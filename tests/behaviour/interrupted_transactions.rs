@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the end of a section's transaction, several times in a row.
+//! Tests transactions whose `COMMIT` or `ROLLBACK` is interrupted several times in a row, as by `KILL QUERY`.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy, world::*};
 
 const INTERRUPTION_COUNTS: [u32; 5] = [1, 2, 4, 5, 9];
 
-/// A section whose transaction ends with `outcome`, and is interrupted so many times from then on. Its session must
-/// live.
+/// Runs a locked transaction whose closure returns `outcome`, and interrupts the `times` statements that follow the
+/// closure. Asserts that the lock is free and the session is still usable, and returns the section's result.
 fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), fresh("interrupted_transaction"));
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
@@ -28,7 +28,7 @@ fn interrupted(times: u32, outcome: Result<(), Error>) -> Result<(), Error> {
     assert_eq!(proxy.interrupted(), times);
     assert_eq!(holder(&name), None, "interrupted {times} times: it is held");
     assert_eq!(id(&mut conn), session);
-    // Neither in a transaction, nor marked broken.
+    // A new section succeeds only if the connection is neither in a transaction nor marked as broken.
     let again: Result<_, Error> = lock.run_transaction(&mut conn, |_| Ok(()));
     again.expect("a connection that is healthy");
     result
@@ -42,7 +42,8 @@ fn an_interrupted_rollback_keeps_the_session_and_returns_the_closures_error() {
     }
 }
 
-/// The transaction around it may commit what the closure has written.
+/// The caller has to learn that the rollback failed, because the enclosing transaction could still commit the closure's
+/// writes.
 #[test]
 fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_closures_error() {
     let proxy = InterruptingProxy::to(server().tcp_url());
@@ -65,8 +66,10 @@ fn an_interrupted_commit_is_reported_and_keeps_the_session() {
     }
 }
 
-/// A closure whose own transaction is rolled back by Diesel, which is interrupted so many times from then on;
-/// `handle_error` is what the closure makes of Diesel's error. The session must live, but not in the pool.
+/// Runs a section whose closure rolls back its own Diesel transaction, and interrupts the next `times` statements that
+/// contain `sql`. The closure passes the resulting error through `handle_error`.
+///
+/// Asserts that the session survives, but that the pool does not reuse the connection.
 fn interrupt_closures_rollback(
     times: u32,
     sql: &str,
@@ -93,7 +96,7 @@ fn interrupt_closures_rollback(
     assert_eq!(holder(&name), None, "{context}");
     assert_eq!(id(&mut conn), session, "{context}: killed");
     assert_eq!(number(&mut conn, wait_timeout), idle_before, "{context}");
-    // In no transaction any more: others see what it writes now, and nothing of before.
+    // Check that the transaction was rolled back. Another session must see this new row, but not the closure's row.
     conn.batch_execute(&format!("INSERT INTO {table} VALUES (2)")).expect("a plain statement");
     assert_eq!(number(&mut connect(), &rows), Some(1), "{context}");
     let refused = conn.transaction(|_| QueryResult::Ok(()));
@@ -107,7 +110,7 @@ fn interrupt_closures_rollback(
 fn an_interrupted_rollback_inside_the_closure_is_reported_and_keeps_the_session() {
     for (times, sql) in INTERRUPTION_COUNTS.into_iter().flat_map(|times| [(times, ""), (times, "ROLLBACK")]) {
         let Section { value, error, .. } = interrupt_closures_rollback(times, sql, Err);
-        // Of the `ROLLBACK`.
+        // The closure's value is the error of the interrupted `ROLLBACK`, rather than `NotFound`.
         assert!(matches!(value, Err(Error::DatabaseError(DatabaseErrorKind::Unknown, _))), "{value:?}");
         assert!(matches!(error, Some(NamedLockError::TransactionLeftOpen { depth: None, .. })), "{error:?}");
     }

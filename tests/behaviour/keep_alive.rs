@@ -1,4 +1,4 @@
-//! Work that computes for long beside a connection that is kept alive.
+//! Tests `keep_alive_while`, which pings a connection while a long closure runs without using it.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -24,7 +24,8 @@ use testkit::round_trips::{last_statement, round_trips_of};
 type Outcome<T> = Result<T, NamedLockError>;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
-/// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
+/// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
+/// which wrongly waits for it doesn't hang the suite.
 const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
 
 #[track_caller]
@@ -34,7 +35,8 @@ fn assert_lost<T>(section: Outcome<Section<T>>) -> T {
     section.value
 }
 
-/// The server ends it after six seconds of idleness: enough for a ping that is late on a busy machine.
+/// Opens a connection that the server closes after six idle seconds. Six seconds leave room for a late ping on a busy
+/// machine.
 fn connect_with_short_wait_timeout() -> DbConnection {
     let mut conn = connect();
     sql_query("SET SESSION wait_timeout = 6").execute(&mut conn).unwrap();
@@ -57,7 +59,7 @@ fn a_session_that_is_kept_alive_outlives_its_wait_timeout() {
     assert_free(&name);
 }
 
-/// Without this, the test above could not fail.
+/// This control test shows that the server really ends the session if nothing pings it.
 #[test]
 fn a_session_that_is_not_kept_alive_loses_its_lock_at_its_wait_timeout() {
     let (mut conn, name) = (connect_with_short_wait_timeout(), fresh("not_kept_alive"));
@@ -146,13 +148,13 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
     let own_id = id(&mut conn);
     let outcome: Outcome<_> = conn.with_named_lock(&name, SOON, |conn| {
         conn.keep_alive_while(Duration::from_millis(1), |watch| {
-            // A real `KILL QUERY` may miss every ping, so the proxy interrupts one for certain.
+            // A real `KILL QUERY` may miss every ping, so first let the proxy interrupt one ping for certain.
             proxy.interrupt(1, "");
             wait_until("an interrupted ping", || proxy.interrupted() == 1);
             let mut killer = connect();
             for _ in 0..300 {
                 killer.batch_execute(&format!("KILL QUERY {own_id}")).expect("KILL QUERY");
-                // So that no ping meets two of them.
+                // Wait for a successful ping, so that no single ping is interrupted twice.
                 let interrupted = Instant::now();
                 wait_until("a ping after it", || watch.silent_for() < interrupted.elapsed() || watch.is_lost());
             }
@@ -163,13 +165,13 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
     assert_free(&name);
 }
 
-/// What `is_lost` has said must hold at the end, although the session could continue.
+/// Once `is_lost` has returned `true`, the section must end as `Lost`, even though the session is usable again by then.
 #[test]
 fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut conn, mut admin, name) = (connect(), connect(), fresh("refused"));
-    // With none, no ping can be prepared.
+    // Setting the limit to zero makes every ping fail, because the ping can't be prepared.
     let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
     };
@@ -184,7 +186,6 @@ fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     assert_eq!(value, "precious");
 }
 
-/// Interrupts every ping, as Diesel shows it to a hook.
 struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {
@@ -230,7 +231,7 @@ fn a_panic_in_the_closure_stops_the_pings_and_is_resumed() {
     assert_healthy(&pool, &name);
 }
 
-/// Nothing fails then, but the time since the last response grows. The pings end when the network does.
+/// During a partition, a ping hangs instead of failing, so `is_lost` stays `false` until the proxy is closed.
 #[test]
 fn silent_for_grows_during_a_network_partition() {
     let (network, name) = (Proxy::to(server()), fresh("silent"));
@@ -241,7 +242,7 @@ fn silent_for_grows_during_a_network_partition() {
             let start = Instant::now();
             wait_until("responses", || start.elapsed() > 2 * bound && watch.silent_for() < bound);
             network.partition();
-            // A failed assertion, too, must end the partition, because the ping in it is awaited.
+            // Close the proxy even if an assertion fails, because `keep_alive_while` waits for the hanging ping.
             let _closes = guard(&network, Proxy::close);
             wait_until("the silence to be seen", || watch.silent_for() > bound);
             assert!(!watch.is_lost());

@@ -1,12 +1,12 @@
-//! What a closure leaves in its session besides transactions and locks: the section's release does not stumble over it,
-//! and does not end it.
+//! Tests closures that leave table locks or result sets in their session. The section must still free its named lock,
+//! and it does not remove the table locks.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool, sql_query};
 use diesel_named_lock::{NamedLockError, NamedLockExt, pool::CleanSessions};
 
 use testkit::world::*;
 
-/// Whether somebody else can write to the table.
+/// Returns whether another session can write to the table.
 fn is_writable(table: &str) -> bool {
     let mut other = connect();
     other.batch_execute("SET lock_wait_timeout = 1").unwrap();
@@ -44,7 +44,8 @@ fn a_section_that_calls_a_procedure_with_result_sets_succeeds() {
     assert_eq!(number(&mut conn, "SELECT 8 AS number"), Some(8));
 }
 
-/// libmariadb reads them, libmysqlclient does not, and then no statement is possible on that connection any more.
+/// libmariadb reads a procedure's remaining result sets, but libmysqlclient does not, and then refuses all further
+/// statements on the connection. The section may therefore end as either `Ok` or `Lost`.
 #[test]
 fn the_lock_is_freed_even_if_execute_leaves_result_sets_unread() {
     let procedure = fresh("procedure");

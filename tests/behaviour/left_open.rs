@@ -1,4 +1,4 @@
-//! Transactions that the work leaves open, and that are hard to roll back.
+//! Tests transactions that the closure leaves open and that are hard to roll back.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -8,7 +8,7 @@ use testkit::{backend::DbConnection, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// DDL commits, and the savepoint of the inner level is gone with it.
+/// DDL commits implicitly, which removes the savepoints that Diesel would roll back to.
 #[test]
 fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives() {
     for levels in [1, 2, 3] {
@@ -28,7 +28,8 @@ fn nested_transactions_left_open_after_ddl_are_reported_and_the_session_survives
     }
 }
 
-/// Statements that are sent as text count for such a limit, prepared ones don't.
+/// Statements sent as text count against `MAX_QUERIES_PER_HOUR`, but prepared statements don't. So the server refuses
+/// the `ROLLBACK`, but still accepts a prepared `KILL`.
 #[test]
 fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lock() {
     let (name, account, table) = (fresh("limited_account"), fresh("u"), fresh("t"));
@@ -53,7 +54,8 @@ fn a_rollback_that_the_accounts_limit_refuses_kills_the_session_and_frees_the_lo
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: Some(_), .. })), "{outcome:?}");
     assert_free_soon(&name);
-    // It was killed, and did not expire: the limit would refuse this otherwise.
+    // Check that the session was killed rather than left to expire. A live session would get the error about the query
+    // limit here.
     let refused = conn.batch_execute("DO 0").unwrap_err().to_string();
     assert!(!refused.contains("max_queries_per_hour"), "{refused}");
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));

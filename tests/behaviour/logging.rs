@@ -1,4 +1,4 @@
-//! What a section writes to the log.
+//! Tests what a section logs.
 
 use diesel::result::Error;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -15,7 +15,8 @@ fn acquired_and_released_are_logged_at_debug_with_their_times_and_the_connection
     });
     let [acquired, released] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!((acquired.level, released.level), (Level::Debug, Level::Debug));
-    // In the text, too: most loggers don't show the keys.
+    // The times and the connection id must also be in the message text, because most loggers don't show key-value
+    // pairs.
     let times = acquired.text.strip_prefix(&format!("acquired named lock `{name}` on connection {own_id}: waited "));
     assert!(times.is_some_and(|times| times.ends_with('s')), "{acquired:?}");
     let times = released.text.strip_prefix(&format!("released named lock `{name}` on connection {own_id}: waited "));

@@ -1,4 +1,5 @@
-//! What becomes of a section whose session or connection is no longer what it was.
+//! Tests sections whose session is killed, whose lock is released by raw SQL, or whose connection is swapped for
+//! another.
 
 use std::{
     mem,
@@ -42,7 +43,8 @@ fn a_session_killed_in_the_closure_returns_lost_and_the_pool_replaces_it() {
     assert_healthy(&pool, &name);
 }
 
-/// A `KILL` as text is left. It frees the lock although no pool closes the connection.
+/// If the server refuses to prepare statements, the crate can still send `KILL` as text. That frees the lock even
+/// though there is no pool to close the connection.
 #[test]
 fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
     let (server, name) = (Server::start(server().product()).expect("a server of its own"), fresh("not_prepared"));
@@ -241,10 +243,11 @@ fn a_swapped_out_session_that_no_longer_holds_the_lock_is_not_killed() {
     assert!(is_alive(own_id));
 }
 
-/// There, the connection id belongs to somebody else.
+/// On the second server, the holder's connection id belongs to an unrelated session, which must not be killed.
 #[test]
 fn swapping_in_a_connection_to_another_server_kills_no_session_there() {
-    // Both are new, so that their connection ids are not far apart, however many connections other tests have made.
+    // The loop below reconnects until both servers have assigned the same connection id. Two new servers keep that loop
+    // short, however many connections other tests have made.
     let [here, there] = side_by_side(|_| Server::start(server().product()).expect("a server of its own"));
     let (mut conn, mut unrelated, name) = (connect_to(&here), connect_to(&there), fresh("swapped_server"));
     while id(&mut conn) != id(&mut unrelated) {
@@ -291,7 +294,7 @@ fn the_connection_stays_usable_after_a_lost_lock_with_a_transaction_left_open() 
     conn.transaction(|conn| sql_query("DO 0").execute(conn)).expect("no transaction is open");
 }
 
-/// Diesel would return that of the `ROLLBACK`.
+/// Diesel's own `transaction` would return the error of the failed `ROLLBACK` instead.
 #[test]
 fn the_closures_error_takes_precedence_over_a_failed_rollback() {
     let name = fresh("killed_and_failed");
@@ -305,7 +308,8 @@ fn the_closures_error_takes_precedence_over_a_failed_rollback() {
     assert_free(&name);
 }
 
-/// The error of the work wins, here that of `COMMIT`.
+/// `with_named_lock_transaction` returns the error of the failed `COMMIT`, so the loss appears only in the log.
+/// `section` returns both errors.
 #[test]
 fn a_loss_hidden_by_a_failed_commit_is_logged_once_and_reported_by_section() {
     let name = fresh("killed_in_transaction");

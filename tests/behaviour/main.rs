@@ -1,5 +1,5 @@
-//! The crate against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or that of
-//! `DATABASE_URL`.
+//! Tests the blocking API against a real server. Choose the server with `TEST_SERVER=mariadb` (the default) or
+//! `TEST_SERVER=mysql`, or set `DATABASE_URL` to use a running one.
 
 mod clean_sessions;
 mod clean_sessions_interrupted;

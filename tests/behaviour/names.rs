@@ -1,4 +1,4 @@
-//! Names: what is accepted is one lock on the server, what is not never reaches it.
+//! Tests lock names. A valid name must identify one lock on the server, and an invalid name must never be sent.
 
 use std::{borrow::Cow, str::FromStr, time::Duration};
 
@@ -11,13 +11,14 @@ use proptest::{
 
 use testkit::world::*;
 
-/// Runs `test` over values of `strategy`, with connections that are shared by all of them.
+/// Runs a property test. Unlike `proptest!`, this function takes a closure, so all cases can share connections.
 fn for_all<S: Strategy>(cases: u32, strategy: S, test: impl Fn(S::Value) -> Result<(), TestCaseError>) {
     let config = Config { cases, failure_persistence: None, ..Config::default() };
     TestRunner::new(config).run(&strategy, test).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// Text from all of Unicode, short and around the limit, with the characters that matter more often than chance has it.
+/// Generates Unicode text of up to 69 characters, which crosses the limit of 64. Troublesome characters, such as NUL
+/// and quotes, are overrepresented.
 fn text() -> impl Strategy<Value = String> {
     let character = prop_oneof![
         4 => any::<char>(),
@@ -55,7 +56,7 @@ fn a_name_is_valid_if_and_only_if_it_has_1_to_64_supported_characters() {
     });
 }
 
-/// No statement is sent: the connection has been ended, and nobody notices.
+/// The test kills the session first, so any statement that was sent would cause a different error than `InvalidName`.
 #[test]
 fn bad_names_are_refused_before_any_io() {
     let mut conn = connect();
@@ -105,7 +106,7 @@ fn an_invalid_name_error_shows_the_name_and_the_remedy() {
     assert_eq!(message(""), "lock name is empty: it must have 1 to 64 characters");
 }
 
-/// For the same text, the same name for ever: other versions of an application are waiting for it.
+/// Different versions of an application must contend for the same lock, so a text's hashed name must never change.
 #[test]
 fn hashed_names_never_change() {
     for (text, name) in [
@@ -133,7 +134,7 @@ fn hashing_any_text_gives_a_valid_name() {
 
 #[test]
 fn texts_that_differ_never_share_a_lock_once_hashed() {
-    // Alike on purpose: the same, but for one edit or for letter case.
+    // Many of the pairs are nearly equal on purpose: they differ only in letter case or in a trailing space.
     let pair = (text(), text()).prop_flat_map(|(one, other)| {
         let cased = one.to_uppercase();
         let longer = format!("{one} ");
@@ -199,7 +200,8 @@ fn with_named_lock_accepts_str_string_and_lock_name() {
     }
 }
 
-/// Some can't be a client's, and some take bytes of UTF-8 for other letters, or for half of one.
+/// Character set settings that could corrupt a name. Some of these sets read UTF-8 bytes as different characters, or as
+/// half of a character. `ucs2` can't be a client's character set, so it is set only for the connection.
 const CHARACTER_SETS: [&str; 8] = [
     "NAMES latin1",
     "NAMES cp1251",
@@ -212,12 +214,13 @@ const CHARACTER_SETS: [&str; 8] = [
 ];
 const LETTERS: [&str; 3] = ["käse", "ソ能表", "縗\\'"];
 
-/// Alone, and with another one in the same statements.
+/// Returns a lock on `name` alone, and a lock on `name` and a second name, which acquires both in one statement.
 fn locks_of(name: &str) -> [NamedLock; 2] {
     [NamedLock::new(name), NamedLock::all_of([name, &fresh("with")])].map(|lock| lock.unwrap().timeout(SOON))
 }
 
-/// Otherwise it would be released by another name, and go back to the pool held.
+/// If the name's meaning depended on the character set, the release would target a different lock, and the connection
+/// would return to the pool with the original lock held.
 #[test]
 fn the_lock_is_released_after_the_closure_changes_the_character_set() {
     for (charset, letters) in CHARACTER_SETS.iter().flat_map(|charset| LETTERS.map(|letters| (charset, letters))) {

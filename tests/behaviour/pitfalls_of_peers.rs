@@ -1,5 +1,4 @@
-//! What users of named locks in other languages run into, and what becomes of it here. docs/comparison.md lists these
-//! troubles; those that are not here have their tests elsewhere, named there.
+//! Tests how this crate handles problems that users of named locks in other languages run into.
 
 use std::{
     sync::mpsc,
@@ -32,8 +31,8 @@ fn read(conn: &mut DbConnection, table: &str) -> Option<i64> {
     number(conn, &format!("SELECT CAST(n AS SIGNED) AS number FROM {table}"))
 }
 
-/// Error 1205, "Lock wait timeout exceeded", and a named lock that was not free: told apart by their variants, for
-/// Diesel tells no numbers.
+/// A row lock timeout is error 1205, "Lock wait timeout exceeded". Diesel doesn't expose error numbers, so callers need
+/// different error variants to distinguish it from a busy named lock.
 #[test]
 fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
     let (table, name) = (create_counter_table(), fresh("told_apart"));
@@ -70,7 +69,8 @@ fn row_lock_timeouts_and_named_lock_timeouts_are_different_errors() {
     assert_eq!(read(&mut conn, &table), Some(5));
 }
 
-/// InnoDB rolls back the statement only. The section as a whole does not keep half of its work.
+/// On a row lock timeout, InnoDB rolls back only the failed statement. The section must not commit the statements
+/// before it.
 #[test]
 fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
     let (free, taken, name) = (create_counter_table(), create_counter_table(), fresh("half"));
@@ -88,7 +88,6 @@ fn a_row_lock_timeout_rolls_back_the_sections_earlier_writes() {
     assert_free(&name);
 }
 
-/// "Could not obtain the lock within 10 seconds."
 #[test]
 fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
     let (pool, name) = (pool_of_one(), fresh("retry"));
@@ -106,7 +105,7 @@ fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
         .notify(|error, _| {
             let NamedLockError::Timeout { holder, .. } = error else { panic!("{error:?}") };
             holders.push(holder.as_ref().map(|holder| holder.connection_id));
-            // On the third attempt it is free.
+            // Release the lock after two failures, so that the third attempt succeeds.
             if holders.len() == 2 {
                 assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
             }
@@ -117,7 +116,8 @@ fn a_retry_with_backoff_sees_the_holder_and_eventually_gets_the_lock() {
     assert_free(&name);
 }
 
-/// By hand, in the order in which it is always done wrong. A section in such a transaction is refused.
+/// A common mistake is to call `GET_LOCK` after the transaction has taken its snapshot. The transaction then misses
+/// what the previous holder wrote.
 #[test]
 fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_refused() {
     let (table, name) = (create_counter_table(), fresh("stale"));
@@ -145,7 +145,7 @@ fn raw_get_lock_inside_a_transaction_reads_stale_data_and_a_section_there_is_ref
     assert_eq!(seen.unwrap(), Some(4));
 }
 
-/// Elsewhere, the default is to wait for ever. (That timeouts are kept is tested in `waiting`.)
+/// Some other libraries wait forever by default. The `waiting` module tests that timeouts are honoured.
 #[test]
 fn the_default_timeout_is_ten_seconds_and_not_forever() {
     let lock = NamedLock::new("default").unwrap();
@@ -161,7 +161,8 @@ fn kill_query_interrupts_wait_forever() {
     let own_id = id(&mut conn);
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
-        // A failed assertion drops this, which ends the wait of the thread that the scope joins.
+        // The holder lives inside the scope, so a failed assertion releases the lock. Otherwise the scope would wait
+        // forever for the waiting thread.
         let _elsewhere = hold_elsewhere(&name);
         scope.spawn(|| {
             let lock = NamedLock::new(&name).unwrap().wait_forever();

@@ -1,4 +1,4 @@
-//! `prepared_transaction` saves round trips, and otherwise behaves like Diesel's transaction.
+//! Tests that `prepared_transaction` saves round trips, and otherwise behaves like Diesel's transaction.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -23,7 +23,7 @@ fn lock() -> NamedLock {
     NamedLock::new(fresh("prepared")).unwrap().timeout(SOON)
 }
 
-/// Runs the scenario without and with the option, each on an empty table `t`.
+/// Runs `scenario` once without and once with `prepared_transaction`, each time with a new, empty table `t`.
 fn with_and_without_option(scenario: impl Fn(&NamedLock, &mut DbConnection, &Database)) {
     for lock in [lock(), lock().prepared_transaction()] {
         let database = database();

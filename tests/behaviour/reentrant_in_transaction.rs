@@ -1,4 +1,4 @@
-//! Functions with re-entrant sections can be called inside the transaction of an outer section.
+//! Tests re-entrant sections that run inside the transaction of an outer section.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -75,9 +75,9 @@ fn an_inner_section_rolls_back_only_its_own_savepoints() {
 fn the_session_survives_if_an_implicit_commit_removes_an_inner_savepoint() {
     let (database, lock) = sales_table_and_lock();
     let outcome = lock.run_transaction(&mut database.connect(), |conn| {
-        // Not even if the session keeps no record of its errors.
+        // The section must also cope if the session records no error numbers.
         conn.batch_execute("SET max_error_count = 0")?;
-        // A change of a table commits, which ends all savepoints.
+        // `TRUNCATE` commits implicitly, which removes all savepoints.
         let left_open =
             lock.run(conn, |conn| Outcome::Ok(begin(conn).and_then(|()| conn.batch_execute("TRUNCATE sales"))?));
         assert!(matches!(left_open, Err(NamedLockError::TransactionLeftOpen { .. })), "{left_open:?}");

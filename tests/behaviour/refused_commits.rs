@@ -1,4 +1,5 @@
-//! A guard's transactions after one that failed to end. Diesel before 2.3.14 still counts that one as open.
+//! Tests that a guard's transactions still work after one of them has failed to commit. Diesel before 2.3.14 still
+//! counts the failed transaction as open.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{NamedLock, pool::NamedLockPool};
@@ -10,8 +11,8 @@ use testkit::{
     world::*,
 };
 
-/// Runs three transactions on a plain guard and three on a pool's. Each inserts its number, and the first one then
-/// calls `refuse`. Once that has failed, `allow` is called.
+/// Runs three transactions on a `NamedLockGuard`, and three on the guard of a `NamedLockPool`. Each transaction inserts
+/// its number. The first one also calls `refuse`, which must make it fail, and `allow` is called after that failure.
 fn assert_only_the_first_fails(
     url: &str,
     observer: &mut DbConnection,
@@ -42,7 +43,7 @@ fn assert_only_the_first_fails(
     guard.release().unwrap();
 }
 
-/// The server ends the transaction.
+/// When a read-only server refuses a `COMMIT`, it also ends the transaction.
 #[test]
 fn a_commit_that_a_read_only_server_refuses_does_not_affect_the_next_transactions() {
     let server = start(&[]);
@@ -53,12 +54,12 @@ fn a_commit_that_a_read_only_server_refuses_does_not_affect_the_next_transaction
     assert_only_the_first_fails(&url, &mut root, |_| set_read_only(1), || set_read_only(0).unwrap());
 }
 
-/// The transaction stays open on the server.
+/// After an interrupted `COMMIT`, the transaction is still open on the server.
 #[test]
 fn an_interrupted_commit_does_not_affect_the_next_transactions() {
     let database = database();
     let proxy = InterruptingProxy::to(&database.tcp_url());
-    // The further interrupts hit the rollback.
+    // The first interruption hits the `COMMIT`, and any further ones hit the rollback that follows.
     for times in [1, 2, 9] {
         let refuse = |_: &mut DbConnection| {
             proxy.interrupt(times, "");
@@ -68,7 +69,8 @@ fn an_interrupted_commit_does_not_affect_the_next_transactions() {
     }
 }
 
-/// Every version of Diesel still counts that savepoint, and so rolls back only to it.
+/// After a failed `RELEASE SAVEPOINT`, every version of Diesel still counts the savepoint as open. Its next rollback
+/// therefore goes only to that savepoint, and doesn't end the transaction.
 #[test]
 fn an_interrupted_release_of_a_savepoint_does_not_affect_the_next_transactions() {
     let database = database();

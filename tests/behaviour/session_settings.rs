@@ -1,4 +1,4 @@
-//! Sessions whose variables are not as usual, set before the section or by its work.
+//! Tests sessions with unusual variables, which are set either before the section or by its closure.
 
 use std::{
     sync::{Barrier, mpsc},
@@ -19,7 +19,7 @@ fn set(conn: &mut DbConnection, variable: &str) {
     conn.batch_execute(&format!("SET SESSION {variable}")).unwrap_or_else(|error| panic!("{variable}: {error}"));
 }
 
-/// On a session of its own, which lives and works afterwards.
+/// Runs `section` on a new session with `variable` set, and asserts that the session still works afterwards.
 fn with_variable(variable: &str, section: impl FnOnce(&mut DbConnection)) {
     let mut conn = connect();
     let own_id = id(&mut conn);
@@ -59,7 +59,7 @@ fn a_section_succeeds_if_the_closure_sets_sql_select_limit_to_zero() {
     assert_free(&name);
 }
 
-/// As a session of another number would be called.
+/// This setting makes `CONNECTION_ID()` return a number that is not the session's real id.
 const PSEUDO_ID: &str = "pseudo_thread_id = 4000000000";
 
 #[test]
@@ -140,7 +140,7 @@ fn a_pseudo_thread_id_equal_to_another_sessions_id_kills_neither_session() {
     assert!(is_alive(own_id) && is_alive(other_id));
 }
 
-/// `KILL CONNECTION_ID()` would kill the other one.
+/// `CONNECTION_ID()` returns the `pseudo_thread_id`, so `KILL CONNECTION_ID()` would kill the wrong session here.
 #[test]
 fn a_session_with_a_pseudo_thread_id_kills_itself_and_not_the_session_with_that_id() {
     let name = fresh("pseudo_killed");
@@ -199,8 +199,8 @@ fn a_timeout_is_reported_with_max_error_count_zero() {
     });
 }
 
-/// MariaDB's error says what it is by its SQLSTATE, too. MySQL's (3058) has a number only, which such a session does
-/// not tell, so that there it is `Interrupted`. Both are transient, and the lock is free.
+/// With `max_error_count = 0`, the crate can't read error numbers. MariaDB's deadlock error can still be recognised by
+/// its SQLSTATE. MySQL's can be recognised only by its number (3058), so it is reported as `Interrupted`.
 #[test]
 fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
     let (a, b, both_hold) = (fresh("no_errors_a"), fresh("no_errors_b"), Barrier::new(2));
@@ -218,7 +218,8 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
         });
         let closes_the_deadlock = other.with_named_lock(&*b, SOON, |conn| {
             both_hold.wait();
-            // Of two that begin to wait at the same moment, a server may refuse both.
+            // Let the other session wait first. If both begin to wait at the same moment, the server may report a
+            // deadlock to both.
             wait_until_waiting(id_of_one);
             conn.with_named_lock(&*a, SOON, |_| Outcome::Ok(()))
         });
@@ -235,11 +236,12 @@ fn a_deadlock_is_reported_as_a_transient_error_with_max_error_count_zero() {
     [a, b].iter().for_each(|name| assert_free(name));
 }
 
-/// Long enough for the statements that are not to be cut short, also on a busy machine.
+/// This limit is long enough that statements which don't wait for a lock finish in time, even on a busy machine.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(1);
 const STATEMENT_LIMIT_SETTING: &str = "max_execution_time = 1000";
 
-/// MariaDB has no such limit; its `max_statement_time` ends the wait: see `interrupted`.
+/// `max_execution_time` exists only on MySQL. MariaDB's `max_statement_time` does end the wait, as the `interrupted`
+/// module tests.
 #[test]
 fn max_execution_time_does_not_shorten_any_wait() {
     if !is_mysql() {

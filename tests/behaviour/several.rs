@@ -1,4 +1,4 @@
-//! Several locks at once.
+//! Tests `NamedLock::all_of`, which holds several locks in one section.
 
 use std::{
     thread,
@@ -50,7 +50,7 @@ proptest! {
         other in prop::collection::vec("[a-cA-C]{1,2}", 1..6),
     ) {
         let (Ok(one), Ok(other)) = (NamedLock::all_of(&one), NamedLock::all_of(&other)) else { return Ok(()) };
-        // What MySQL takes for one name counts as one.
+        // Compare lowercase names, because MySQL treats names that differ only in case as one lock.
         let folded = |lock: &NamedLock| lock.names().iter().map(|name| name.as_str().to_lowercase()).collect::<Vec<_>>();
         let (one, other) = (folded(&one), folded(&other));
         let shared = |these: &[String], those: &[String]| these.iter().filter(|n| those.contains(n)).cloned().collect::<Vec<_>>();
@@ -75,7 +75,8 @@ fn the_locking_order_ignores_letter_case() {
     assert_eq!(folded(&mixed), ["a", "b"]);
 }
 
-/// Else two sections could take "the same" lock at different places, and deadlock.
+/// MySQL treats each of these pairs as one lock. If the crate treated them as two names, two sections could acquire
+/// that lock at different points in their order, and deadlock.
 #[test]
 fn non_ascii_names_that_differ_only_in_letter_case_are_refused() {
     for (one, other) in [("ΟΔΟΣ", "οδοσ"), ("İX", "ix"), ("ÄÖÜ", "äöü")] {
@@ -117,7 +118,8 @@ fn all_locks_share_one_deadline() {
     let _last = hold_elsewhere(&names[2]);
     let mut conn = connect();
     let own_id = id(&mut conn);
-    // Long enough that a busy machine does not take as long for what comes after the first wait.
+    // The first wait uses three quarters of the timeout. The timeout is long, so that even on a busy machine the rest
+    // of the section takes less than a full timeout.
     let timeout = Duration::from_secs(8);
     let lock = NamedLock::all_of(&names).unwrap().timeout(timeout);
     let (waited, for_the_last) = thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! Several locks by one statement: those that are free are acquired at once, the others are waited for, and all are
-//! released so.
+//! Tests how `NamedLock::all_of` batches its locks. One statement acquires or releases up to ten locks, and a busy lock
+//! is waited for separately.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -16,7 +16,7 @@ use testkit::round_trips::{round_trips_of, statement_counts};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// In locking order.
+/// Returns `count` unique names, in the order in which `all_of` acquires them.
 fn names(count: usize) -> Vec<String> {
     let name = fresh("many");
     (0..count).map(|index| format!("{index:03}_{name}")).collect()
@@ -28,10 +28,12 @@ fn lock(names: &[String]) -> NamedLock {
     lock
 }
 
-/// Of the places of twelve locks, which take two statements: the first and last of each, and one between.
+/// The positions to test among twelve locks, which form a batch of ten and a batch of two. They are the first and last
+/// position of each batch, and one in the middle.
 const POSITIONS: [usize; 5] = [0, 4, 9, 10, 11];
 
-/// How many of them fulfil the condition, as an observer sees it.
+/// Counts the locks for which the SQL expression `condition` is true in the `observer` session. The word `name` in
+/// `condition` stands for each lock's name.
 fn count(observer: &mut DbConnection, names: &[String], condition: &str) -> usize {
     let each: Vec<_> = names.iter().map(|name| condition.replace("name", &format!("'{name}'"))).collect();
     let query = format!(
@@ -56,7 +58,8 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
         let (mut conn, names) = (connect(), names(count));
         let own_id = id(&mut conn);
         let section = |conn: &mut DbConnection| lock(&names).run(conn, |_| Outcome::Ok(())).unwrap();
-        // One that is left over has one statement if a whole number of seconds remains, and another if not.
+        // A last batch of one lock uses the single-lock statements, which differ for whole-second and fractional
+        // timeouts. Prepare both variants before counting.
         for timeout in [SOON, SOON + Duration::from_millis(500)] {
             lock(&names[..1]).timeout(timeout).run(&mut conn, |_| Outcome::Ok(())).unwrap();
         }
@@ -68,7 +71,6 @@ fn each_batch_of_ten_locks_takes_one_round_trip_to_acquire_and_one_to_release() 
     }
 }
 
-/// The number of names is no part of the statement.
 #[test]
 fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
     let mut conn = connect();
@@ -80,7 +82,9 @@ fn the_acquire_is_prepared_once_whatever_the_number_of_locks() {
 
 #[test]
 fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
-    // Its own wait, and what is free before it and behind it, in tens; one that is left over waits by itself.
+    // `expected` counts the statements that acquire: one for each batch of up to ten locks, and one to wait for the
+    // busy lock. After the wait, a new batch starts with the next lock. A single remaining lock also takes one
+    // statement.
     for (busy, expected) in std::iter::zip(POSITIONS, [4, 3, 3, 4, 3]) {
         let names = names(12);
         let mut elsewhere = hold_elsewhere(&names[busy]);
@@ -89,7 +93,8 @@ fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
         let statements = thread::scope(|scope| {
             let section = scope.spawn(|| {
                 let baseline = [statement_counts(&mut conn).0, statement_counts(&mut conn).0];
-                // A whole number of seconds remains only if the first response takes almost a second.
+                // The number of statements depends on whether the remaining timeout is fractional. The extra 999 ms
+                // keep it fractional, unless the first response takes almost a second.
                 let lock = lock(&names).timeout(SOON + Duration::from_millis(999));
                 let outcome: Outcome<_> = lock.run(&mut conn, |conn| Ok(statement_counts(conn).0));
                 outcome.unwrap() - baseline[1] - (baseline[1] - baseline[0])
@@ -100,7 +105,7 @@ fn only_the_earlier_locks_are_held_while_waiting_for_a_busy_lock() {
             assert_eq!(release_lock(&mut elsewhere.conn, &names[busy]), Some(1));
             section.join().unwrap()
         });
-        // MySQL waits for a part of a second in a second statement.
+        // On MySQL, a wait with a fractional timeout takes one more statement.
         let extra_statement = i64::from(is_mysql());
         assert_eq!(statements - extra_statement, expected, "{busy}");
         assert_all_free(&names);
@@ -184,7 +189,6 @@ fn lost_names_the_lock_that_the_closure_released() {
     }
 }
 
-/// Not even if another session has it by then.
 #[test]
 fn a_lock_taken_over_by_another_session_is_reported_lost_and_not_released() {
     let (mut conn, mut other, names) = (connect(), connect(), names(12));
@@ -262,15 +266,16 @@ fn an_interrupted_wait_releases_the_earlier_locks_and_keeps_the_session() {
     }
 }
 
-/// Real ones, at any moment. Whatever the section returns, no lock stays, and `Ok` was alone.
+/// Another session sends real `KILL QUERY` statements at random moments. Whatever a section returns, it must leave no
+/// lock held. If it returns `Ok`, its closure must have held all the locks.
 #[test]
 fn repeated_kill_query_leaves_no_lock_held() {
     let names = names(12);
     let (mut conn, mut observer) = (connect(), connect());
     let (session, stop) = (AtomicU64::new(id(&mut conn)), AtomicBool::new(false));
     let (mut ok, mut interrupted, mut killed) = (0, 0, 0);
-    // On a busy machine, `KILL QUERY` may never hit a short statement. So the first section has to wait for this
-    // holder, with half of its locks acquired, until it is interrupted.
+    // On a busy machine, `KILL QUERY` may never hit a short statement. To guarantee one interruption, make the first
+    // section wait for this holder, with half of its locks already acquired.
     let mut first_holder = Some(hold_elsewhere(&names[6]));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -280,7 +285,7 @@ fn repeated_kill_query_leaves_no_lock_held() {
                 thread::sleep(Duration::from_micros(fastrand::u64(..300)));
             }
         });
-        // Also if an assertion fails.
+        // Stop the killing thread even if an assertion fails, because the scope waits for it.
         let _stop_on_exit = guard((), |()| stop.store(true, Ordering::Relaxed));
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(3) || (ok == 0 && start.elapsed() < PATIENCE) {

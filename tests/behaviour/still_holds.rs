@@ -1,4 +1,4 @@
-//! Asking before a step that can't be taken back.
+//! Tests `still_holds`, which asks the server whether the session still holds a lock.
 
 use std::sync::mpsc;
 

@@ -1,4 +1,4 @@
-//! Lock, then begin; commit, then release.
+//! Tests that a section's transaction begins after the lock is acquired, and ends before the lock is released.
 
 use std::{sync::mpsc, thread};
 
@@ -12,6 +12,7 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::world::*;
 
+/// Creates a table with one counter, set to zero. Returns a query that reads the counter, and the table's name.
 fn create_counter_table() -> (String, String) {
     let table = fresh("counter");
     let mut conn = connect();

@@ -1,4 +1,4 @@
-//! Waiting for a lock that somebody else holds.
+//! Tests timeouts and queueing for a lock that another session holds.
 
 use std::{
     sync::{
@@ -16,7 +16,7 @@ use testkit::{hooks::before_each_statement, world::*};
 
 type Outcome<T> = Result<T, NamedLockError>;
 
-/// How long a section waited in vain.
+/// Runs a section that must time out, and returns how long it reports having waited.
 fn wait_for_timeout(name: &str, timeout: Duration) -> Duration {
     let outcome: Outcome<()> = connect().with_named_lock(name, timeout, |_| unreachable!("it is held elsewhere"));
     match outcome {
@@ -28,7 +28,8 @@ fn wait_for_timeout(name: &str, timeout: Duration) -> Duration {
     }
 }
 
-/// Never too early; and, since the machine may be busy with other tests, at least once within 50 ms.
+/// Asserts that the timeout never expires early, and that it is at most 50 ms late in at least one attempt. Other
+/// attempts may be later, because the machine may be busy.
 #[track_caller]
 fn assert_exact(timeout: Duration) {
     let name = fresh("exact");
@@ -64,7 +65,7 @@ fn a_timeout_of_a_second_and_a_half_is_exact() {
 fn a_zero_timeout_tries_once_and_does_not_wait() {
     let name = fresh("zero");
     let elsewhere = hold_elsewhere(&name);
-    // On a busy machine, a response takes its time.
+    // Any one response may be slow on a busy machine, so retry until a fast one arrives.
     wait_until("a response at once", || wait_for_timeout(&name, Duration::ZERO) < Duration::from_secs(1));
     drop(elsewhere);
     wait_until("the lock to be free", || holder(&name).is_none());
@@ -85,7 +86,8 @@ fn try_gives_none_for_a_lock_held_elsewhere_and_the_value_for_a_free_one() {
     assert_free(&name);
 }
 
-/// A section that starts to wait on a connection of its own; its outcome comes when it ends.
+/// Starts a section on a new thread, and returns once it is waiting for the lock. Returns its connection id, and a
+/// channel that receives its waiting time or its error.
 fn waiter(lock: NamedLock) -> (u64, mpsc::Receiver<Outcome<Duration>>) {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -183,8 +185,8 @@ fn the_connection_stays_usable_after_a_timeout() {
     assert_healthy(&pool, &name);
 }
 
-/// On MySQL, an acquire that ends by its time limit may still hold the lock, if the grant comes at that very
-/// moment. In a queue that moves about as fast as its waiters give up, that happens again and again.
+/// On MySQL, an acquire that hits its statement time limit may still hold the lock, if the lock is granted at that very
+/// moment. The test provokes this race with a queue whose waiting time is about as long as the waiters' timeouts.
 #[test]
 fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     const WAITERS: u32 = 8;
@@ -193,7 +195,7 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     let (granted, timed_out) = (AtomicU32::new(0), AtomicU32::new(0));
     let connections: Vec<_> = (0..WAITERS).map(|waiter| (waiter, connect())).collect();
     let start = Instant::now();
-    // On a busy machine, until both were seen.
+    // Run for two seconds. On a busy machine, continue until at least one grant and one timeout have occurred.
     let continues = || {
         let seen = [&granted, &timed_out].iter().all(|count| count.load(Ordering::Relaxed) > 0);
         start.elapsed() < Duration::from_secs(2) || (!seen && start.elapsed() < PATIENCE)
@@ -208,11 +210,13 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
                         thread::sleep(HELD);
                         Ok(())
                     });
-                    // Homes in on the time that the queue takes. A leak would be an `AlreadyHeld`.
+                    // Adjust the timeout towards the queue's actual waiting time. A leaked lock would show up as
+                    // `AlreadyHeld` in the next iteration.
                     match outcome {
                         Ok(()) => {
                             granted.fetch_add(1, Ordering::Relaxed);
-                            // One that is alone for a while is never late.
+                            // A waiter without competition never times out, so its timeout may shrink all the way to
+                            // zero.
                             timeout = timeout.saturating_sub(Duration::from_micros(100));
                         }
                         Err(NamedLockError::Timeout { .. }) => {
@@ -230,7 +234,8 @@ fn a_lock_granted_at_the_very_moment_of_the_timeout_is_not_leaked() {
     assert!(granted.into_inner() > 0 && timed_out.into_inner() > 0);
 }
 
-/// MySQL would take a limit of zero for none, and wait for a second.
+/// The hook delays the first `GET_LOCK` until the timeout has passed. A second `GET_LOCK` would get a time limit of
+/// zero, which MySQL treats as no limit, so it would wait for a whole second.
 #[test]
 fn no_wait_begins_after_the_timeout() {
     let (mut conn, name, timeout) = (connect(), fresh("late"), Duration::from_millis(1));

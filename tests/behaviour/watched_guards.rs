@@ -1,4 +1,4 @@
-//! Guards that are kept alive, and tell by themselves that their lock is lost.
+//! Tests `WatchedGuard`, which pings a guard's session in the background and reports when the lock is lost.
 
 use std::{
     mem,
@@ -28,7 +28,8 @@ use testkit::{
 use testkit::round_trips::last_statement;
 
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
-/// This interval outlasts any wait of a test, yet code that wrongly waits for it does not hang the suite.
+/// An interval longer than any wait in these tests, so only the first ping is sent. It is still short enough that code
+/// which wrongly waits for it doesn't hang the suite.
 const LONG_INTERVAL: Duration = PATIENCE.saturating_add(SOON);
 
 fn guard_on<C: NamedLockConnection<Db>>(conn: C, name: &str) -> NamedLockGuard<C> {
@@ -43,7 +44,8 @@ fn pooled(name: &str) -> WatchedGuard<NamedLockGuard<PooledConnection<Manager>>>
     guard_on(pool_of_one().get().unwrap(), name).keep_alive(SHORT_INTERVAL).unwrap()
 }
 
-/// How long the server lets an impatient session be idle: enough for a ping that is late on a busy machine.
+/// How long the server lets a session stay idle in the tests that shorten `wait_timeout`. Six seconds leave room for a
+/// late ping on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(6);
 
 fn connect_with_short_wait_timeout() -> DbConnection {
@@ -76,7 +78,7 @@ fn a_watched_guard_outlives_the_wait_timeout_of_its_session() {
     assert_eq!(id(&mut conn), own_id);
 }
 
-/// Without this, the test above could not fail.
+/// This control test shows that the server really ends the session if nothing pings it.
 #[test]
 fn an_unwatched_guard_loses_its_lock_at_the_wait_timeout_and_reports_it() {
     let name = fresh("unwatched");
@@ -117,7 +119,7 @@ fn a_panic_in_the_callback_is_caught_and_logged() {
     watched.on_loss(|| panic_on_purpose());
     kill_and_wait(watched.connection_id().get());
     assert!(watched.lost(SOON));
-    // From now on, a callback is called at once, on this thread.
+    // The lock is already lost, so `on_loss` calls each new callback immediately, on this thread.
     assert_eq!(logged(|| watched.on_loss(|| panic_on_purpose())).len(), 1);
     assert_eq!(logged(|| watched.on_loss(|| ())).len(), 0);
     assert_lost(watched.into_guard());
@@ -245,13 +247,13 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let conn = DbConnection::establish(proxy.url()).unwrap();
     let watched = guard_on(conn, &name).keep_alive(Duration::from_millis(1)).unwrap();
-    // A real `KILL QUERY` may miss every ping, so the proxy interrupts one for certain.
+    // A real `KILL QUERY` may miss every ping, so first let the proxy interrupt one ping for certain.
     proxy.interrupt(1, "");
     wait_until("an interrupted ping", || proxy.interrupted() == 1);
     let mut killer = connect();
     for _ in 0..100 {
         killer.batch_execute(&format!("KILL QUERY {}", watched.connection_id())).expect("KILL QUERY");
-        // So that no ping meets two of them.
+        // Wait for a successful ping, so that no single ping is interrupted twice.
         let interrupted = Instant::now();
         wait_until("a ping after it", || watched.silent_for() < interrupted.elapsed() || watched.is_lost());
     }
@@ -259,13 +261,13 @@ fn interrupted_pings_do_not_count_as_a_lost_lock() {
     watched.into_guard().release().unwrap();
 }
 
-/// What it has said must hold at the end, although the session could continue.
+/// Once the guard has reported a loss, its release must return `Lost`, even though the session is usable again by then.
 #[test]
 fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     let private = Server::start(server().product()).expect("a server of its own");
     let connect = || DbConnection::establish(private.url()).unwrap();
     let (mut admin, name) = (connect(), fresh("watched_refused"));
-    // With none, no ping can be prepared.
+    // Setting the limit to zero makes every ping fail, because the ping can't be prepared.
     let mut set_statement_limit = |statements: u32| {
         admin.batch_execute(&format!("SET GLOBAL max_prepared_stmt_count = {statements}")).unwrap();
     };
@@ -278,7 +280,8 @@ fn a_session_that_did_not_respond_to_pings_stays_lost_after_it_recovers() {
     assert_lost(watched.into_guard());
 }
 
-/// Nothing fails then. From the session's `wait_timeout` on, the server may have given the lock to somebody else.
+/// During a partition, a ping hangs instead of failing. The guard must still report a loss after `wait_timeout`,
+/// because the server may then have granted the lock to another session.
 #[test]
 fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop_does_not_hang() {
     let (network, name) = (Proxy::to(server()), fresh("watched_silent"));
@@ -297,7 +300,7 @@ fn in_a_network_partition_the_loss_is_reported_after_the_wait_timeout_and_a_drop
     network.close();
 }
 
-/// So the release has no response, not a ping.
+/// The partition begins just after a ping has returned, so the statement that hangs is the release rather than a ping.
 #[test]
 fn a_drop_between_two_pings_does_not_wait_for_a_network_partition() {
     let (network, name) = (Proxy::to(server()), fresh("watched_drop_silent"));
@@ -333,7 +336,6 @@ fn a_lock_reported_as_lost_stays_lost_when_the_network_recovers() {
     assert_free_soon(&name);
 }
 
-/// Interrupts every ping, as Diesel shows it to a hook.
 struct PanicsOnPing;
 
 impl Instrumentation for PanicsOnPing {

@@ -1,4 +1,5 @@
-//! Whatever way a section ends, the lock is free and the connection fit for use, or gone.
+//! Tests each way in which a section can end. Afterwards, the lock must be free, and the connection must be either
+//! usable or discarded.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

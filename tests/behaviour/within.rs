@@ -1,4 +1,4 @@
-//! `run_within`: the connection is inside a pooled enum, and the closure gets the enum.
+//! Tests `run_within` with a connection inside a pooled enum, where the closure receives the whole enum.
 
 use std::{
     mem,
