@@ -1,10 +1,12 @@
-//! Money moves to and fro between two accounts. Without a lock some of it is gone afterwards; with it, none.
+//! Threads transfer money between two accounts. Without a lock, some of the money is lost. With the lock, none is.
 //!
-//! Four threads read both balances, compute in Rust, and write both back: code that is right as long as it is alone.
-//! Without the lock they all read before any of them writes, made certain here by a barrier. With it, each is given
-//! ample time to be disturbed, and nobody can.
+//! Each of four threads reads both balances, computes the new ones in Rust, and writes them back. That is correct only
+//! if one thread does it at a time. In the run without the lock, a barrier makes all threads read before any of them
+//! writes. In the run with the lock, each thread sleeps in the middle of its transfer, but the lock keeps the other
+//! threads from interfering.
 //!
-//! `examples/run critical_section` runs it on a private server, started for it; with `DATABASE_URL` set, on that one.
+//! `examples/run critical_section` runs this example on a private server, or on the server at `DATABASE_URL` if that is
+//! set.
 
 #![allow(missing_docs, reason = "for what Diesel's macros make")]
 
@@ -57,7 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Must not run twice at the same time. `pause` makes the race visible.
+/// Moves `AMOUNT` from one account to the other. Two calls must not run at the same time. `pause` is called between the
+/// steps, to expose the race.
 fn transfer(conn: &mut MysqlConnection, from: i32, to: i32, pause: impl Fn()) -> Result<(), NamedLockError> {
     let balance = |id| accounts::table.find(id).select(accounts::balance);
     let source: i32 = balance(from).get_result(conn)?;
@@ -70,7 +73,7 @@ fn transfer(conn: &mut MysqlConnection, from: i32, to: i32, pause: impl Fn()) ->
     Ok(())
 }
 
-/// All transfers at once, each in a thread with a connection of its own. Returns what is in the accounts afterwards.
+/// Runs all transfers at once, each in a thread with its own connection. Returns the final balances.
 fn run(
     how: &str,
     pool: &MysqlPool,

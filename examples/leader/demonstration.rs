@@ -1,4 +1,4 @@
-//! What is done to the leaders, and what is to be seen of it.
+//! Starts the candidates, deposes three leaders in different ways, and checks that their writes never interleave.
 
 use std::{
     env,
@@ -21,7 +21,7 @@ use crate::{
     writes::{Write, server_clock, writes},
 };
 
-/// An application that uses Diesel's migrations runs it as one of them.
+/// The SQL that creates the table of fencing tokens. An application would run it with its other Diesel migrations.
 const MIGRATION: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 const DATABASE: &str = "diesel_named_lock_leader";
 const A_WHILE: Duration = Duration::from_millis(400);
@@ -49,7 +49,7 @@ fn elect(url: &str) -> Result<(), Box<dyn Error>> {
     };
     let mut candidates = (1..=PROCESSES).map(start).collect::<Result<Vec<_>, _>>()?;
     let events = depose_leaders(&mut conn, &mut candidates);
-    // Which closes its input.
+    // `wait` closes the candidate's standard input, which makes the candidate exit.
     candidates.iter_mut().try_for_each(|candidate| candidate.wait().map(drop))?;
     let writes = writes::table.order(writes::at).select(Write::as_select()).load(&mut conn)?;
     timeline::print(&writes, &events?);
@@ -64,7 +64,8 @@ fn depose_leaders(conn: &mut MysqlConnection, candidates: &mut [Child]) -> Resul
     let mut events = Vec::new();
     let mut leader = leader_after(conn, 0)?;
     for (what, sign) in [("killed (kill -9)", b'K'), ("stopped (SIGSTOP)", b'S'), ("told to resign", b'R')] {
-        // All but the leader and the one that was killed: also the one that was stopped, which was refused before.
+        // Wait until all candidates are queued for the lock, except the leader and the process that was killed. This
+        // includes the process that was stopped, which queues again after its late write has been refused.
         until_waiting(conn, PROCESSES - 1 - i32::from(!events.is_empty()))?;
         thread::sleep(A_WHILE);
         let process = &mut candidates[leader.process as usize - 1];

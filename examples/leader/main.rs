@@ -1,9 +1,10 @@
-//! Four processes elect a leader, which writes every 20 ms. One leader is killed, one is stopped, one resigns.
+//! Four processes elect a leader, which writes a row every 20 ms. The first leader is killed, the second is paused with
+//! `SIGSTOP`, and the third resigns.
 //!
-//! Each write is checked against the leader's term, so that one that comes too late is refused.
+//! Each write checks the leader's term, which is a fencing token, so a late write by a former leader is refused.
 //!
-//! `examples/run leader` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one, in
-//! a database of its own, which it drops at the end.
+//! `examples/run leader` runs this example on a private server, or on the server at `DATABASE_URL` if that is set. The
+//! example creates its own database, and drops it at the end.
 
 use std::{env, error::Error, io, sync::mpsc, thread, time::Duration};
 
@@ -28,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What an application does. (Here, each of the four processes.)
+/// The application's code, which each of the four processes runs.
 fn be_a_candidate(process: i32) -> Result<(), Box<dyn Error>> {
     let election = LeaderElection::new(LOCK, connect)?.require_writable().idle_limit(idle_limit());
     let (tell, leaders) = mpsc::channel();
@@ -44,7 +45,8 @@ fn be_a_candidate(process: i32) -> Result<(), Box<dyn Error>> {
 
 fn lead(process: i32, leadership: &Leadership<MysqlConnection>) -> Result<(), Box<dyn Error>> {
     let mut writer = connect()?;
-    // If it is stopped in a transaction that has checked the term, it does not hold up the next leader for longer.
+    // If this process is paused in a transaction that has checked the term, that transaction blocks the next leader. A
+    // short `wait_timeout` makes the server end the transaction after the idle limit.
     writer.batch_execute(&format!("SET SESSION wait_timeout = {}", idle_limit().as_secs()))?;
     while leadership.is_leader() {
         if let Err(error) = write(process, leadership, &mut writer) {
@@ -52,14 +54,15 @@ fn lead(process: i32, leadership: &Leadership<MysqlConnection>) -> Result<(), Bo
         }
         leadership.stepped_down(PERIOD);
     }
-    // It knows that it leads no more. Had it not asked:
+    // This process is no longer the leader. Write once more, to show what would happen if it had not checked.
     if let Err(refused) = write(process, leadership, &mut connect()?) {
         println!("  process {process}: {refused}");
     }
     Ok(())
 }
 
-/// `IDLE_LIMIT` in seconds, or one second. That is short: a busy machine may depose leaders that are well.
+/// Reads the idle limit, in seconds, from the environment variable `IDLE_LIMIT`. The default of one second is so short
+/// that a healthy leader may lose its lock on a busy machine.
 fn idle_limit() -> Duration {
     let seconds = env::var("IDLE_LIMIT").ok().and_then(|seconds| seconds.parse().ok());
     Duration::from_secs(seconds.unwrap_or(1))
@@ -69,7 +72,7 @@ fn connect() -> ConnectionResult<MysqlConnection> {
     MysqlConnection::establish(&env::var("DATABASE_URL").unwrap_or_default())
 }
 
-/// A line of the standard input asks the leader of this process to resign; the end of the input ends the process.
+/// Asks this process's leader to resign whenever a line arrives on standard input. Exits at the end of the input.
 fn resign_when_told(leaders: &mpsc::Receiver<StepDown>) {
     for line in io::stdin().lines() {
         drop(line);

@@ -1,4 +1,4 @@
-//! What the server shows of the election.
+//! Follows the election by polling the server.
 
 use std::{
     error::Error,
@@ -12,13 +12,13 @@ use crate::writes::{Write, writes};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The first write of a leader with a later term.
+/// Waits for the first write by a leader whose term is later than `term`, and returns that write.
 pub fn leader_after(conn: &mut MysqlConnection, term: i64) -> Result<Write, Box<dyn Error>> {
     let next = writes::table.filter(writes::term.gt(term)).order(writes::at).select(Write::as_select());
     look_until("nobody leads", || next.first(conn).optional())
 }
 
-/// Returns when so many candidates wait for their turn.
+/// Waits until exactly `candidates` sessions are waiting for the lock.
 pub fn until_waiting(conn: &mut MysqlConnection, candidates: i32) -> Result<(), Box<dyn Error>> {
     let count = "(SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND STATE = 'User lock')";
     look_until("a candidate is missing", || {

@@ -1,10 +1,10 @@
-//! Who led, as a picture.
+//! Draws a timeline that shows when each process was the leader.
 
 use crate::{PROCESSES, writes::Write};
 
 const COLUMNS: i64 = 64;
 
-/// What was done to the leader, and when.
+/// An action that deposed a leader, and the time of that action.
 pub struct Event {
     pub at: i64,
     pub what: &'static str,
@@ -12,7 +12,7 @@ pub struct Event {
     pub process: i32,
 }
 
-/// Prints a row for each process, and for each event how long nobody led.
+/// Prints a row for each process, and then how long it took after each event until the next leader wrote.
 pub fn print(writes: &[Write], events: &[Event]) {
     let (Some(first), Some(last)) = (writes.first(), writes.last()) else { return };
     let column = |at: i64| ((at - first.at) * (COLUMNS - 1) / (last.at - first.at).max(1)) as usize;

@@ -1,4 +1,4 @@
-//! What a leader writes, each time checked against its term.
+//! The rows that a leader writes. Each write first checks that the leader's term is still current.
 
 #![allow(missing_docs, reason = "for what Diesel's macros make")]
 
@@ -18,7 +18,8 @@ diesel::table! {
     }
 }
 
-/// What a leader does, at a time of the server's clock in microseconds: one clock for all processes.
+/// One write by a leader. `at` is in microseconds, and comes from the server's clock so that all processes use the same
+/// clock.
 #[derive(Clone, Copy, Queryable, Selectable, Insertable)]
 #[diesel(table_name = writes, check_for_backend(Mysql))]
 pub struct Write {
@@ -27,7 +28,7 @@ pub struct Write {
     pub term: i64,
 }
 
-/// Refused once another leader was elected, whatever this one knows of it.
+/// Writes one row. Fails once another leader has been elected, even if this process has not noticed that yet.
 pub fn write(
     process: i32,
     leadership: &Leadership<MysqlConnection>,

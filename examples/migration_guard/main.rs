@@ -1,7 +1,8 @@
-//! Six processes of an application start at the same moment on an empty database, and each wants to migrate it: once
-//! with Diesel's own method, once with the one that locks.
+//! Six processes start at the same moment, and each tries to migrate the same empty database. The example does this
+//! twice: first with Diesel's own method, and then with the method that takes a lock.
 //!
-//! `examples/run migration_guard` runs it on a private server, started for it; with `DATABASE_URL` set, on that one.
+//! `examples/run migration_guard` runs this example on a private server, or on the server at `DATABASE_URL` if that is
+//! set.
 
 use std::{
     env,
@@ -30,8 +31,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What each process of the application does. A migration may leave its settings in the session, so this is the
-/// connection's last use.
+/// The application's code, which each process runs. Diesel's own method may leave a migration's settings in the
+/// session, so the connection is not used afterwards.
 fn migrate(mode: &str, start: Duration) -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     thread::sleep(start.saturating_sub(now()?));
@@ -75,7 +76,7 @@ fn start_and_check() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What each of them said.
+/// Runs all processes on a new, empty database, and returns the output of each process.
 fn start_all(server: &Server, mode: &str) -> Result<Vec<String>, Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(server.url())?;
     conn.batch_execute(&format!("DROP DATABASE IF EXISTS {DATABASE}; CREATE DATABASE {DATABASE}"))?;

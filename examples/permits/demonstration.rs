@@ -1,4 +1,4 @@
-//! The twelve processes, and what is to be seen of them.
+//! Starts the twelve processes, kills one of them, and checks that at most three rendered at a time.
 
 use std::{
     env,
@@ -38,7 +38,7 @@ fn kill_one_of_the_processes(conn: &mut MysqlConnection, url: &str) -> Result<i3
         |process: i32| Command::new(env::current_exe()?).arg(process.to_string()).env("DATABASE_URL", url).spawn();
     let mut processes = (1..=PROCESSES).map(start).collect::<Result<Vec<_>, _>>()?;
     let killed = kill_a_holder(conn, &mut processes);
-    // All of them, before the table goes away.
+    // Wait for all processes, even after a failure, because the caller drops the table afterwards.
     let ends = processes.iter_mut().map(Child::wait).collect::<Result<Vec<_>, _>>()?;
     let killed = killed?;
     match (1..).zip(ends).all(|(process, end)| end.success() || process == killed) {
@@ -47,7 +47,7 @@ fn kill_one_of_the_processes(conn: &mut MysqlConnection, url: &str) -> Result<i3
     }
 }
 
-/// In the middle of a page.
+/// Kills a process while it is rendering a page, and returns the number of that process.
 fn kill_a_holder(conn: &mut MysqlConnection, processes: &mut [Child]) -> Result<i32, Box<dyn Error>> {
     let start = Instant::now();
     let rendered = pages::table.select(Page::as_select()).order(pages::entered.desc());
@@ -55,7 +55,7 @@ fn kill_a_holder(conn: &mut MysqlConnection, processes: &mut [Child]) -> Result<
         let newest = rendered.filter(pages::left.is_null()).first(conn).optional()?;
         if let Some(page) = newest {
             thread::sleep(RENDERING / 3);
-            // Before the kill, after which the next one may come at once.
+            // Read the time before the kill, because another process may get the permit immediately afterwards.
             let now = server_clock(conn)?;
             processes[page.process as usize - 1].kill()?;
             let left = pages::table.filter(pages::process.eq(page.process)).filter(pages::left.is_null());

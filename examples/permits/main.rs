@@ -1,6 +1,7 @@
-//! Twelve processes render pages, at most three at a time on all machines. One is killed while it renders.
+//! Twelve processes render pages, and permits limit them to three at a time across all machines. One process is killed
+//! while it renders.
 //!
-//! `examples/run permits` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one.
+//! `examples/run permits` runs this example on a private server, or on the server at `DATABASE_URL` if that is set.
 
 #![allow(missing_docs, reason = "for what Diesel's macros make")]
 
@@ -29,7 +30,8 @@ diesel::table! {
 }
 use diesel_named_lock_permits as pages;
 
-/// One page. Its times are the server's, in microseconds: one clock for all processes.
+/// The record of one page. The times are in microseconds. They come from the server's clock, so that all processes use
+/// the same clock.
 #[derive(Queryable, Selectable, Insertable)]
 #[diesel(table_name = pages, check_for_backend(Mysql))]
 struct Page {
@@ -47,12 +49,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What an application does. (Here, each of the twelve processes.)
+/// The application's code, which each of the twelve processes runs.
 fn render_pages(process: i32) -> Result<(), Box<dyn Error>> {
     let mut conn = MysqlConnection::establish(&env::var("DATABASE_URL")?)?;
     for _ in 0..PAGES_EACH {
         let asked = server_clock(&mut conn)?;
-        // A guard, since it says which permit it is.
+        // Use a guard instead of a closure, because a guard reports which permit it holds.
         let mut guard = RENDERERS.permit().acquire(conn)?;
         let permit = guard.names()[0].to_string();
         let entered = server_clock(&mut guard)?;

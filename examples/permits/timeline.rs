@@ -1,4 +1,4 @@
-//! Who waited and who had which permit, as a picture.
+//! Draws a timeline that shows when each process waited, and which permit it held.
 
 use crate::{PROCESSES, Page};
 

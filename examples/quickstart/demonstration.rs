@@ -1,4 +1,4 @@
-//! The four processes, and what is to be seen of them.
+//! Starts the four processes, and checks that their sections excluded each other.
 
 use std::{
     env,
@@ -11,7 +11,7 @@ use test_server::Server;
 
 use crate::{Entry, LOCK, PROCESSES, SECTIONS_EACH, entries, timeline};
 
-/// Starts the processes, and looks at what they have written.
+/// Creates the table, runs the processes, and checks the rows that they wrote.
 pub fn run() -> Result<(), Box<dyn Error>> {
     let server = Server::shared();
     println!("{PROCESSES} processes, one named lock: `{LOCK}` of a {} server, {}", server.product(), server.version());
@@ -31,7 +31,7 @@ fn start_processes(url: &str) -> Result<(), Box<dyn Error>> {
     let start =
         |process: i32| Command::new(env::current_exe()?).arg(process.to_string()).env("DATABASE_URL", url).spawn();
     let mut processes = (1..=PROCESSES).map(start).collect::<Result<Vec<_>, _>>()?;
-    // All of them, before the table goes away.
+    // Wait for all processes, even if one has failed, because the caller drops the table afterwards.
     let ends = processes.iter_mut().map(Child::wait).collect::<Result<Vec<_>, _>>()?;
     match ends.iter().all(ExitStatus::success) {
         true => Ok(()),

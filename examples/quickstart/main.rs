@@ -1,9 +1,9 @@
-//! Four processes, each with a pool of its own, take turns at one table, by a named lock.
+//! Four processes, each with its own pool, use a named lock to take turns writing to one table.
 //!
 //! Each section reads the last number in the table and, a little later, appends the next one. That is the classic race:
 //! without the lock, two processes read the same number and one update is lost.
 //!
-//! `examples/run` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one.
+//! `examples/run` runs this example on a private server, or on the server at `DATABASE_URL` if that is set.
 
 #![allow(missing_docs, reason = "for what Diesel's macros make")]
 
@@ -37,7 +37,8 @@ diesel::table! {
 }
 use diesel_named_lock_quickstart as entries;
 
-/// One section. Its times are the server's, in microseconds: one clock for all processes.
+/// The record of one section. The times are in microseconds. They come from the server's clock, so that all processes
+/// use the same clock.
 #[derive(Queryable, Selectable, Insertable)]
 #[diesel(table_name = entries, check_for_backend(Mysql))]
 struct Entry {
@@ -55,7 +56,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What an application does. (Here, each of the four processes.)
+/// The application's code, which each of the four processes runs.
 fn work(process: i32) -> Result<(), Box<dyn Error>> {
     let pool = Pool::new(ConnectionManager::<MysqlConnection>::new(env::var("DATABASE_URL")?))?;
     for _ in 0..SECTIONS_EACH {
@@ -68,7 +69,7 @@ fn work(process: i32) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Must not run twice at once.
+/// Appends the next number to the table. Two calls must not run at the same time, or both would append the same number.
 fn append(conn: &mut MysqlConnection, process: i32, asked: i64) -> Result<(), NamedLockError> {
     let entered = server_clock(conn)?;
     let last: Option<i32> = entries::table.select(max(entries::number)).get_result(conn)?;

@@ -1,4 +1,4 @@
-//! Who waited and who held, as a picture.
+//! Draws a timeline that shows when each process waited for the lock and when it held the lock.
 
 use std::ops::Range;
 
@@ -22,7 +22,8 @@ pub fn print(entries: &[Entry]) {
     println!("\n{:12}.... waits    ##7# holds the lock and appends number 7\n", "");
 }
 
-/// A column shows the instant in its middle. So where one process holds, no other one seems to, unless it did.
+/// Draws the row of one process. Each column shows the state at the midpoint of its time span, so two processes appear
+/// to hold the lock in the same column only if they really overlapped.
 fn bar(entries: &[&Entry], time: Range<i64>) -> String {
     let instant = |column: i64| time.start + (time.end - time.start) * (2 * column + 1) / (2 * COLUMNS);
     let columns = |from: i64, to: i64| (0..COLUMNS).filter(move |&column| (from..to).contains(&instant(column)));

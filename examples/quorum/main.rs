@@ -1,6 +1,6 @@
-//! Two clients want one lock over three servers, and the first server is killed in the middle of a section.
+//! Two clients compete for a lock that is held on three servers. The first server is killed during a section.
 //!
-//! `examples/run quorum` starts the three servers. (There is nothing to see on the one server of `DATABASE_URL`.)
+//! `examples/run quorum` starts the three servers. It does not use `DATABASE_URL`, because that names only one server.
 
 use std::{
     error::Error,
@@ -27,7 +27,7 @@ static LOCK: NamedLock = NamedLock::from_static("example:quorum");
 fn main() -> Result<(), Box<dyn Error>> {
     let servers = &servers::start_three()?;
     let urls: Vec<String> = servers.iter().map(|server| server.tcp_url().to_owned()).collect();
-    // Like two processes: each with its own.
+    // Each client gets its own `Quorum`, as two separate processes would.
     let (a, b) = (connect(&urls)?, connect(&urls)?);
     println!("two clients, one lock over three servers of {}\n", servers[0].version());
     let story = Story { begin: Instant::now(), sections: Mutex::default() };
@@ -52,12 +52,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     story.judge()
 }
 
-/// What an application does once.
+/// Creates the quorum. An application does this once, when it starts.
 fn connect(urls: &[String]) -> Result<Quorum<Manager>, Box<dyn Error>> {
     let pool = |url: &String| Pool::builder().max_size(4).min_idle(Some(0)).build_unchecked(Manager::new(url));
     let nodes = ["db-1", "db-2", "db-3"].iter().zip(urls);
     let quorum = nodes.fold(Quorum::builder(), |quorum, (name, url)| quorum.node(*name, pool(url)));
-    // For a busy machine. A server that is killed refuses connections, and is not waited for.
+    // Allow slow responses, in case the machine is busy. The killed server does not delay the clients by this time,
+    // because it refuses connections at once.
     Ok(quorum.answer_within(Duration::from_secs(10)).build()?)
 }
 

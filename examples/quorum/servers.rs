@@ -1,4 +1,4 @@
-//! Three servers, one of which is killed.
+//! Starts the three servers, and kills one of them.
 
 use std::{error::Error, io, thread, time::Duration};
 
@@ -12,7 +12,7 @@ pub fn start_three() -> io::Result<Vec<Server>> {
     })
 }
 
-/// As a machine that loses its power.
+/// Simulates a crash by killing the server with `SIGKILL`, and waits until the server has exited.
 pub fn kill(server: &Server) {
     let killed = || -> Result<(), Box<dyn Error>> {
         let pid = server.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("a server of our own")?;

@@ -1,11 +1,11 @@
-//! Three hosts ask for a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all
+//! Three hosts call a nightly job every ten minutes, for four days. One run fails, one is killed, and one night all
 //! hosts are down.
 //!
-//! `job` and `tick` are the application. The rest plays cron, and lets the days pass by setting the clock of each
-//! session.
+//! `job` and `tick` are the application's code. The rest of the file takes the place of cron, and simulates the passing
+//! days by setting the clock of each database session.
 //!
-//! `examples/run singleton_job` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that
-//! one, in a database of its own, which it drops at the end.
+//! `examples/run singleton_job` runs this example on a private server, or on the server at `DATABASE_URL` if that is
+//! set. The example creates its own database, and drops it at the end.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -18,7 +18,7 @@ use diesel_named_lock::{
 use humantime::{format_rfc3339_seconds as utc, parse_rfc3339};
 use test_server::Server;
 
-/// An application runs `diesel_named_lock::migration::MIGRATIONS` instead.
+/// The SQL that creates the table of job runs. An application runs `diesel_named_lock::migration::MIGRATIONS` instead.
 const MIGRATIONS: &str = concat!(
     include_str!("../../migrations/00000000000002-namedlock_create_named_lock_ledger/up.sql"),
     include_str!("../../migrations/00000000000004-namedlock_upgrade_named_lock_ledger/up.sql"),
@@ -38,7 +38,7 @@ fn job() -> Result<SingletonJob, JobError> {
         .idle_limit(MINUTE))
 }
 
-/// Returns whether this host has written the report.
+/// Runs the job if it is due. Returns whether this call wrote the report.
 fn tick(conn: &mut (impl NamedLockConnection + Send), write_report: impl FnOnce(JobRun) -> Result<()>) -> Result<bool> {
     Ok(job()?.run_kept_alive(conn, |_watch, run| write_report(run))? == JobOutcome::Ran(()))
 }
@@ -55,14 +55,15 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Returns the number of reports.
+/// Simulates one day, and returns the number of reports that were written.
 fn play_day(day: u32, operator: &mut MysqlConnection) -> Result<u32> {
     let start = parse_rfc3339("2030-01-01T02:00:00Z")? + day * 24 * HOUR;
     let downtime = if day == 1 { 7 * 60 } else { 0 };
     let (mut hosts, mut reports) = ([connect()?, connect()?, connect()?], 0);
     for minute in (downtime..24 * 60).step_by(10) {
         for turn in 0..3 {
-            // The clocks of the hosts differ: the first one fires a little early, and waits for the day to begin.
+            // The hosts' timers fire at slightly different times. The first timer fires a little early, so its call
+            // waits for the job's period to begin.
             let now = start + minute * MINUTE + Duration::from_secs(2) * turn - Duration::from_millis(250);
             let host = (day + minute + turn) as usize % 3;
             hosts[host].batch_execute(&format!("SET timestamp = {}", now.duration_since(UNIX_EPOCH)?.as_secs_f64()))?;
@@ -89,7 +90,8 @@ fn write_report(day: u32, attempt: u64, operator: &mut MysqlConnection) -> Resul
         (3, 1) => {
             let session = job()?.status(operator)?.context("no run in the ledger")?.connection_id;
             operator.batch_execute(&format!("KILL {session}"))?;
-            // The simulated day would be over before a busy server has ended the session.
+            // Wait until the killed session has lost its lock. On a busy server, the simulated day could otherwise be
+            // over before the session has ended.
             let lock = job()?.lock_name_on(operator)?;
             operator.with_named_lock(lock, MINUTE, |_| QueryResult::Ok(()))?;
             bail!("killed")

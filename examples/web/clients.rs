@@ -1,4 +1,4 @@
-//! Clients of the service, of which every third hangs up.
+//! The clients of the service. In every third request, a client disconnects unless the response comes quickly.
 
 use std::{error::Error, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::{
 const CLIENTS: u32 = 20;
 const REQUESTS_EACH: u32 = 15;
 
-/// What became of the requests, as far as the clients know.
+/// The number of requests with each outcome, as the clients saw it.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Told {
     pub sold: usize,
@@ -26,7 +26,7 @@ enum Response {
     Failed(String),
 }
 
-/// Sends all requests, to each of the ports in turn.
+/// Sends all requests. The clients are spread evenly over `ports`.
 pub async fn send(ports: &[u16]) -> Result<Told, Box<dyn Error>> {
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
@@ -34,7 +34,7 @@ pub async fn send(ports: &[u16]) -> Result<Told, Box<dyn Error>> {
         clients.spawn(async move {
             let mut responses = Vec::new();
             for request in 0..REQUESTS_EACH {
-                // Between at once and about when the response would come.
+                // Disconnect after a random time, between zero and roughly the time that a response takes.
                 let patience = (request % 3 == 2).then(|| Duration::from_micros(fastrand::u64(..100_000)));
                 responses.push(ask(port, patience).await);
             }

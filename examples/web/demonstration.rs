@@ -1,4 +1,4 @@
-//! The two processes and their clients, and what is to be seen of them.
+//! Starts the two service processes and their clients, and checks that stock and sales agree.
 
 use std::{env, error::Error, process::Stdio};
 
@@ -18,7 +18,7 @@ use crate::{
 
 const STOCK: i32 = 1000;
 
-/// Starts the processes and the clients, and looks at what is in the tables.
+/// Creates the tables, runs the processes and the clients, and checks the tables.
 pub async fn run() -> Result<(), Box<dyn Error>> {
     let server = Server::shared();
     println!("2 processes sell from one stock of {STOCK}, on a {} server, {}", server.product(), server.version());
@@ -48,7 +48,7 @@ async fn sell(url: &str) -> Result<Told, Box<dyn Error>> {
     Ok(told)
 }
 
-/// The process and its port.
+/// Starts a service process, and returns it with the port on which it listens.
 async fn start(url: &str) -> Result<(Child, u16), Box<dyn Error>> {
     let mut command = Command::new(env::current_exe()?);
     command.arg("serve").env("DATABASE_URL", url).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
@@ -61,7 +61,8 @@ async fn start(url: &str) -> Result<(Child, u16), Box<dyn Error>> {
 diesel::define_sql_function! { fn get_lock(name: Text, seconds: Integer) -> Nullable<Integer>; }
 
 async fn check(conn: &mut AsyncMysqlConnection, told: Told) -> Result<(), Box<dyn Error>> {
-    // First, because the server may take a moment to end the sessions of the last clients that hung up.
+    // Acquire the lock before reading the tables, because the server may take a moment to end the sessions of the last
+    // cancelled requests.
     let granted: Option<i32> = diesel::select(get_lock(LOCK, 30)).get_result(conn).await?;
     let left: i32 = stock::table.select(stock::amount).first(conn).await?;
     let sold: Vec<i32> = sales::table.select(sales::left_in_stock).order(sales::id).load(conn).await?;

@@ -1,9 +1,11 @@
-//! A web service that sells from one stock, in two processes, while a third of its clients hang up: by a named lock.
+//! Two processes of a web service use a named lock to sell from one stock, while clients disconnect in up to a third of
+//! the requests.
 //!
-//! A request reads the stock and writes it back, one less, with a sale. That is the classic race, and the classic leak:
-//! a handler's future is dropped if its client hangs up. `service.rs` is the application.
+//! Each request reads the stock, writes it back reduced by one, and records a sale. Without a lock, concurrent requests
+//! would overwrite each other's updates. The lock must also not leak when a client disconnects, which drops the
+//! handler's future. The application's code is in `service.rs`.
 //!
-//! `examples/run web` runs it on a private server, started for it; with `DATABASE_URL` set, it runs on that one.
+//! `examples/run web` runs this example on a private server, or on the server at `DATABASE_URL` if that is set.
 
 #![allow(missing_docs, reason = "for what Diesel's macros make")]
 

@@ -1,4 +1,4 @@
-//! What an application does. (Here, each of the two processes.)
+//! The application's code, which each of the two processes runs.
 
 use std::{error::Error, io::Write, time::Duration};
 
@@ -38,11 +38,11 @@ async fn sell(State(locks): State<Locks>) -> Result<String, StatusCode> {
     })
 }
 
-/// Must not run twice at once.
+/// Sells one item, and returns how many are left. Two calls must not run at the same time.
 async fn sell_one(conn: &mut impl NamedLockConnection) -> Result<i32, NamedLockError> {
     let amount: i32 = stock::table.select(stock::amount).first(conn).await?;
-    // This stands for a computation. A payment would need `tokio::spawn`, because a hang-up drops this future: see
-    // docs/async.md.
+    // The sleep stands in for a computation. A section that makes a payment would have to run in `tokio::spawn`,
+    // because this future is dropped if the client disconnects. See docs/async.md.
     sleep(Duration::from_millis(2)).await;
     let left = amount - 1;
     diesel::update(stock::table).set(stock::amount.eq(left)).execute(conn).await?;
@@ -50,7 +50,7 @@ async fn sell_one(conn: &mut impl NamedLockConnection) -> Result<i32, NamedLockE
     Ok(left)
 }
 
-/// The demonstration closes it. (An application waits for a signal.)
+/// Waits until the demonstration closes standard input. A real application would wait for a signal instead.
 async fn end_of_input() {
     let _ = tokio::io::stdin().read(&mut [0]).await;
 }
