@@ -44,7 +44,7 @@ facts_with_newer_client_on() {
     if [[ $(has_client_library) == libmariadb* ]] && runner=$(with_client_library_of mariadb-11.8); then
         runner=[$(sed 's/.*/"&"/' <<<"$runner" | paste -sd,)]
         facts=(env "TEST_SERVER=$1" cargo test --config "target.'cfg(all())'.runner = $runner" --test behaviour --all-features -- facts::)
-        # This setup uses the C library that was unpacked with MariaDB 11.8. Programs built against a newer C library
+        # The runner also uses the glibc that was unpacked with MariaDB 11.8. Programs built against a newer glibc
         # can't run with it, so first check that the test program starts.
         if "${facts[@]}" --list >/dev/null 2>&1; then
             step "$title" "${facts[@]}"

@@ -78,7 +78,7 @@ need_mariadb() {
 }
 
 # Fetches MariaDB's plugins and Galera, which the core package lacks. Installing the full package would start a service,
-# so it and Galera are only unpacked into the target folder.
+# so the packages are only unpacked into the target folder.
 need_mariadb_extras() {
     local target
     [ ! -e /usr/lib/mysql/plugin/metadata_lock_info.so ] || [ ! -e /usr/lib/galera/libgalera_smm.so ] || return 0

@@ -87,8 +87,8 @@ fn a_password_that_the_server_does_not_have_yet_is_not_tried_twice_in_a_row() {
         let top = Top::start_with(tool_at(&url_of("app", relay.url()), &arguments), 24);
         wait_until("a refresh", || top.times_drawn("held") > 1);
         fs::write(&file, "new").unwrap();
-        // Allow one failed login with the new password and one successful login with the old one. The only other login
-        // that may fail is the one whose challenge ends in zero.
+        // Each reconnect may need two logins: one that fails with the new password, and one that succeeds with the old
+        // one. A challenge that ends in zero may add one more.
         for (name, zeros) in [("first", 0), ("second", 1)] {
             let before = relay.logins();
             relay.end_in_zero(zeros);

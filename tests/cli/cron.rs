@@ -1,4 +1,4 @@
-//! Tests `named-lock` under the conditions of cron, which provides no terminal and no environment.
+//! Tests `named-lock` under the conditions of cron, which provides no terminal and almost no environment.
 
 use rustix::process::Signal;
 use testkit::{

@@ -84,7 +84,8 @@ fn each_shared_holder_has_a_row_and_an_exclusive_holder_has_only_one() {
     assert_eq!(family["holders"][0]["exclusive"], true);
 }
 
-/// The name contains a capital letter because MySQL lists names in lower case, and those must work too.
+/// MySQL lists lock names in lower case. The name in this test has a capital letter, to check that `holder` and `break`
+/// accept the listed spelling too.
 #[test]
 fn holder_and_break_accept_the_listed_name_of_a_permit() {
     let name = fresh("Broken");

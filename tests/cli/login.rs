@@ -178,7 +178,7 @@ fn url_options_for_diesel_are_accepted_but_a_misspelt_tls_option_is_rejected() {
 }
 
 #[test]
-fn a_wrong_password_is_not_retried_and_is_reported_despite_quiet() {
+fn a_wrong_password_fails_without_waiting_for_the_timeout_and_is_reported_despite_quiet() {
     let url = url_of(&format!("{}:wrong", account("")), server().tcp_url());
     let refused = finish(tool_at(&url, &["run", "-q", "-E", "0", "-w", "1h", "x", "true"]));
     assert_eq!(refused.status, 69);

@@ -210,15 +210,15 @@ mod slow {
         let entries =
             || std::fs::read_to_string(log.path()).unwrap().to_lowercase().matches("@@global.read_only").count();
         let before = entries();
-        // 17 seconds is longer than the default idle limit. In that time, the leader pings three times and the
-        // candidate renews its wait.
+        // 17 seconds is longer than an election's default idle limit. In that time, the leader pings three times and
+        // the candidate renews its wait.
         assert!(election.campaign(Duration::from_secs(17)).unwrap_err().is_timeout());
         assert!(leader.is_leader());
         assert_eq!(entries() - before, usize::from(!is_mysql()), "only the candidate's first check is logged");
     }
 
-    /// A proxy that has reached its `maxconn` never responds to new connections. This test simulates that by sending
-    /// new connections to a stopped server.
+    /// A proxy that has reached its `maxconn` leaves new connections without a response. This test simulates that by
+    /// sending new connections to a stopped server.
     #[test]
     fn a_wait_continues_if_its_probes_hang_while_connecting() {
         let (healthy, frozen) = (private_server(), private_server());
@@ -253,8 +253,8 @@ mod slow {
         cutting.close();
         drop(vanishing);
         assert_eq!(without_server.status(), 69);
-        // The two remaining runs have reconnected. Check that they restart their waits after at most 20 seconds, before
-        // a proxy would cut them again.
+        // The two remaining runs reconnect, and then restart their waits periodically so that a proxy won't cut them
+        // again. Each restart resets `TIME`.
         wait_for(2, "TIME BETWEEN 10 AND 20");
         wait_for(2, "TIME < 10");
         drop(elsewhere);

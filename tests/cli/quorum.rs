@@ -87,7 +87,7 @@ fn a_lock_that_is_free_on_half_of_the_nodes_is_reported_as_having_no_majority() 
     assert!(half.stdout.contains(&format!("`{name}` is held on 2 of 4 nodes, no majority;")), "{}", half.stdout);
 }
 
-/// The server would otherwise count twice towards the majority.
+/// A server that is listed as two nodes would count twice towards the majority.
 #[test]
 fn two_nodes_that_point_to_the_same_server_are_refused() {
     let (name, here) = (fresh("quorum_same"), testkit::world::server());

@@ -66,7 +66,7 @@ impl Top {
         wait_until(&format!("{words:?} on the screen"), || self.shows(words));
     }
 
-    /// Waits until the row of `lock 02` has been drawn two more times, so that one of those times is a refresh.
+    /// Waits until `top` has drawn the row of `lock 02` twice more, so that at least one refresh has happened.
     #[track_caller]
     fn wait_until_drawn_again(&self) {
         let drawn = || self.program.stdout.to_string().matches("lock 02").count();
@@ -299,7 +299,7 @@ fn the_overdue_warning_does_not_replace_an_error_message() {
     assert!(top.shows(&["NOT UP TO DATE: ", "interrupted"]));
 }
 
-/// Repeating the password would be harmful, because the server may block the account after a few failed logins.
+/// Repeating a refused password would be harmful, because the server may block the account after a few failed logins.
 #[test]
 fn top_does_not_send_a_refused_password_again() {
     let (server, _held) = server_with_locks(1);

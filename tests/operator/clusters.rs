@@ -31,7 +31,7 @@ fn a_replica_is_reported_as_a_danger_and_grants_a_lock_that_is_held_on_the_prima
     assert_both_grant(&mut on_primary, &mut on_replica);
 }
 
-/// `docs/deployments.md` describes this limitation.
+/// `docs/deployments.md` warns that a section on a demoted primary can overlap with one on the new primary.
 #[test]
 fn a_promotion_frees_no_lock_and_a_section_on_the_demoted_primary_still_succeeds() {
     let [primary, replica] = primary_and_replicas();

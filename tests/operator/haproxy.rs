@@ -50,7 +50,7 @@ fn behind_haproxy_keep_alive_while_keeps_the_lock() {
     assert_free(&name);
 }
 
-/// `docs/deployments.md` describes this limitation.
+/// `docs/deployments.md` warns that HAProxy treats a connection that waits for a lock as idle.
 #[test]
 fn behind_haproxy_a_wait_longer_than_its_timeout_returns_broken_and_leaves_no_waiter() {
     let Some(proxy) = haproxy() else { return skip_without("HAProxy") };

@@ -89,8 +89,8 @@ fn the_list_is_filtered_by_prefix_and_by_scope_ignoring_case() {
     assert_eq!(list.with_prefix("").count(), list.locks.len());
 }
 
-/// The newest connection starts waiting first, and all waits begin within about a second. So sorting by connection ID
-/// or by seconds waited would not produce the expected order.
+/// The newest connection starts waiting first, and all waits begin within about a second. So the crate can't derive the
+/// expected order from the connection IDs or from the whole seconds waited.
 #[test]
 fn waiters_are_listed_in_the_order_in_which_they_get_the_lock() {
     let server = with_performance_schema();

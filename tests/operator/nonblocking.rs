@@ -103,8 +103,8 @@ async fn the_server_report_equals_that_of_a_blocking_connection() {
     assert_eq!(report, diesel_named_lock::operator::server_report(&mut world::connect()).unwrap());
 }
 
-/// On async connections, Diesel gives these errors the kind `Unknown`, so the crate must recognize a missing privilege
-/// by the server's error number.
+/// On async connections, Diesel gives the server's "denied" errors the kind `Unknown`, so the crate must recognize a
+/// missing privilege by the server's error number.
 #[tokio::test]
 async fn a_missing_privilege_returns_denied_with_a_grant_statement() {
     let (name, user, mut conn) = (lock_name("denied"), fresh("u"), operator().await);

@@ -54,8 +54,8 @@ fn behind_mysql_router_an_expired_fractional_timeout_returns_broken_and_whole_se
     let name = fresh("fraction");
     let _elsewhere = hold_elsewhere(&name);
     let wait = |timeout| router.connect().with_named_lock(&name, timeout, |_| Ok::<_, NamedLockError>(()));
-    // The timeout is long so that it can't expire during the first attempt, which does not wait. In that case no
-    // statement would fail.
+    // The crate first tries to acquire without waiting. If the timeout expired during that attempt, no statement would
+    // fail, so the timeout must be long.
     let outcome = wait(Duration::from_millis(10_300));
     assert!(matches!(outcome, Err(NamedLockError::Broken { .. })), "{outcome:?}");
     let outcome = wait(Duration::from_secs(1));
@@ -100,8 +100,8 @@ fn behind_mysql_router_with_connection_sharing_each_client_keeps_its_own_session
     );
 }
 
-/// `docs/deployments.md` describes this limitation. Sections are not affected, because they release their lock before
-/// the connection is closed.
+/// `docs/deployments.md` warns that a lock stays held while Router keeps its session for reuse. Sections are not
+/// affected, because they release their lock before the connection is closed.
 #[test]
 fn the_pool_of_mysql_router_keeps_the_lock_of_a_client_that_closes_while_it_holds_one() {
     if !is_mysql() {

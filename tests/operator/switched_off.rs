@@ -13,7 +13,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// The settings affect the whole server, so this test switches them off one after another.
+/// The settings that enable the lock list affect the whole server, so this test switches them off one after another.
 #[test]
 fn a_disabled_lock_list_is_reported_with_the_statement_that_enables_it() {
     if lacks_plugin() {
@@ -51,7 +51,8 @@ fn a_server_without_performance_schema_returns_list_unavailable_with_a_remedy() 
     assert!(error.to_string().contains(remedy), "{error}");
 }
 
-/// The documentation of `named_locks` warns about this limitation of the Performance Schema.
+/// The documentation of `named_locks` warns that the Performance Schema misses locks that were acquired before its
+/// instrument was enabled.
 #[test]
 fn a_lock_acquired_before_listing_was_enabled_is_seen_by_mariadbs_plugin_but_not_by_the_performance_schema() {
     if lacks_plugin() {

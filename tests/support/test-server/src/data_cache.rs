@@ -41,7 +41,8 @@ fn cache_key(commands: &Commands, config: &Config<'_>) -> u64 {
     hasher.finish()
 }
 
-/// Returns a command that copies the folder `cached` to `data`, or runs `init` and caches the result if that fails.
+/// Returns a command that copies the folder `cached` to `data`. If there is no usable copy, the command runs `init`
+/// instead and caches the result.
 fn cached_init_command(cached: &str, data: &str, init: CommandLine) -> CommandLine {
     command_line([
         ["sh", "-c", include_str!("data_cache.sh"), "data_cache", cached, data].map(String::from).into(),

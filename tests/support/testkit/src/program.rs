@@ -71,7 +71,8 @@ pub struct Finished {
 }
 
 impl Program {
-    /// Closes the program's input, and waits until the program has exited and every process has closed its output.
+    /// Closes the program's input, and waits for the program to exit. Also waits until its output pipes are closed,
+    /// which its child processes may delay.
     #[track_caller]
     pub fn finish(&mut self) -> Finished {
         self.close_input();

@@ -32,7 +32,7 @@ pub struct Refusal {
     autocommit: bool,
 }
 
-/// Returns one run for each statement of an operation, in which that statement fails.
+/// Returns runs of an operation, each of which makes one of the operation's statements fail.
 ///
 /// There are four series of runs: the statement fails either once or at every attempt, and autocommit is either on or
 /// off. Each series ends with a run in which nothing fails. Each run prints its failing statement, so the last such

@@ -10,8 +10,8 @@ struct Counter {
     value: String,
 }
 
-/// Returns how many statements the session has executed, and how many it has prepared. Each of either kind is one round
-/// trip.
+/// Returns how many statements the session has executed, and how many it has prepared. Each execution and each
+/// preparation is one round trip.
 pub fn statement_counts<C: LoadConnection<Backend = Db>>(conn: &mut C) -> (i64, i64) {
     (session_status(conn, "Questions"), session_status(conn, "Com_stmt_prepare"))
 }

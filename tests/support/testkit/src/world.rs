@@ -36,7 +36,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// whole example.
 pub const LONG_PATIENCE: Duration = Duration::from_secs(300);
 
-/// A duration for a timer that must not fire during the test. Any test ends or fails long before.
+/// A duration for a timer that must not fire during the test. The test ends or fails long before this time is up.
 pub const NEVER: Duration = Duration::from_secs(3600);
 
 /// Returns the server that all tests of this process share. The first call starts it.
