@@ -15,12 +15,12 @@ use crate::fixture::*;
 /// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the
 /// limit.
 #[test]
-fn a_section_that_need_not_wait_takes_six_round_trips_on_each_node_and_prepares_nothing() {
+fn an_uncontended_section_takes_six_round_trips_on_each_node_and_prepares_no_statement() {
     assert_round_trips(6, Pool::builder, Ok(()));
 }
 
 #[test]
-fn an_error_without_a_failed_statement_costs_no_round_trip() {
+fn a_closure_error_without_a_failed_statement_adds_no_round_trip() {
     assert_round_trips(6, Pool::builder, Err(()));
 }
 
@@ -34,7 +34,7 @@ fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
 #[test]
 fn a_section_makes_no_temporary_table() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let count = || session_status(&mut pools[0].get().unwrap(), "Created_tmp_tables");
     let [first, second] = [count(), count()];
     quorum.run(&unheld_lock(), |_| Ok::<_, QuorumError>(())).unwrap();
@@ -45,19 +45,19 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
     let pool = |url| builder().max_size(1).connection_timeout(SOON).build(Manager::new(url)).unwrap();
     let pools = urls(servers()).map(pool);
     let (quorum, lock) =
-        (nodes_of(&pools).answer_within(PATIENCE).build().unwrap(), lock(&fresh("counted")).wait_forever());
+        (builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap(), lock(&fresh("counted")).wait_forever());
     let section = || {
         let returned = quorum.run(&lock, |_| result.map_err(|()| anyhow::anyhow!("sold out")));
         assert_eq!(returned.map_err(|error| error.to_string()), result.map_err(|()| "sold out".to_owned()));
     };
-    let counted = || {
+    let read_counts = || {
         wait_until("the connections to be back", || pools.iter().all(|pool| pool.state().idle_connections == 1));
         pools.each_ref().map(|pool| statement_counts(&mut pool.get().unwrap()))
     };
     section();
-    let [first, second] = [counted(), counted()];
+    let [first, second] = [read_counts(), read_counts()];
     section();
-    let third = counted();
+    let third = read_counts();
     for node in 0..NAMES.len() {
         // What the counting itself adds is the same each time.
         let added = |which: fn(&(i64, i64)) -> i64| {

@@ -32,12 +32,12 @@ pub type TestQuorum = Quorum<Manager>;
 
 /// Servers that only get healthy treatment, for all tests of this program.
 pub fn servers() -> &'static [Server; 3] {
-    static SERVERS: LazyLock<[Server; 3]> = LazyLock::new(start_three);
+    static SERVERS: LazyLock<[Server; 3]> = LazyLock::new(start_three_servers);
     &SERVERS
 }
 
 /// Servers of a test's own, to be hurt.
-pub fn start_three() -> [Server; 3] {
+pub fn start_three_servers() -> [Server; 3] {
     side_by_side(|_| start(&[]))
 }
 
@@ -51,23 +51,23 @@ pub fn pool_builder() -> Builder<Manager> {
 }
 
 /// The nodes `a`, `b` and `c`, to be built.
-pub fn nodes(urls: [&str; 3]) -> QuorumBuilder<Manager> {
-    nodes_of(&urls.map(pool_to))
+pub fn builder_for_urls(urls: [&str; 3]) -> QuorumBuilder<Manager> {
+    builder_for_pools(&urls.map(pool_to))
 }
 
 /// The same, over these pools.
-pub fn nodes_of(pools: &[Pool<Manager>; 3]) -> QuorumBuilder<Manager> {
+pub fn builder_for_pools(pools: &[Pool<Manager>; 3]) -> QuorumBuilder<Manager> {
     NAMES.iter().zip(pools).fold(Quorum::builder(), |builder, (name, pool)| builder.node(*name, pool.clone()))
 }
 
 /// Like another process: with pools and a queue of its own.
 pub fn quorum_of(servers: &[Server; 3]) -> TestQuorum {
-    nodes(urls(servers)).answer_within(ANSWER_WITHIN).build().unwrap()
+    builder_for_urls(urls(servers)).answer_within(ANSWER_WITHIN).build().unwrap()
 }
 
 /// Leaves no node out because it is late, so the test must not need it to give up on one.
 pub fn patient_quorum_of(servers: &[Server; 3]) -> TestQuorum {
-    nodes(urls(servers)).answer_within(PATIENCE).build().unwrap()
+    builder_for_urls(urls(servers)).answer_within(PATIENCE).build().unwrap()
 }
 
 /// A patient quorum over the shared servers.
@@ -90,7 +90,7 @@ pub fn unheld_lock() -> NamedLock {
 }
 
 /// A session that holds the lock on the first node, where sections wait for it. They find the other nodes free.
-pub fn hold_the_first(servers: &[Server; 3], name: &str) -> DbConnection {
+pub fn hold_on_first_node(servers: &[Server; 3], name: &str) -> DbConnection {
     let mut conn = connect_to(&servers[0]);
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} is free at first");
     conn
@@ -127,7 +127,7 @@ pub fn waits_for_lock(server: &Server, session: u64) -> bool {
 
 /// Until a section holds its lock on all nodes, to its end.
 #[track_caller]
-pub fn wait_until_all_are_used(quorum: &TestQuorum) {
+pub fn wait_until_all_nodes_are_used(quorum: &TestQuorum) {
     let lock = unheld_lock();
     wait_until("all nodes to be used", || {
         let guard = quorum.acquire(&lock).unwrap();
@@ -136,7 +136,7 @@ pub fn wait_until_all_are_used(quorum: &TestQuorum) {
     });
 }
 
-pub fn state<'a>(error: &'a QuorumError, node: &str) -> &'a NodeState {
+pub fn node_state<'a>(error: &'a QuorumError, node: &str) -> &'a NodeState {
     let nodes = match error {
         QuorumError::Timeout { nodes, .. }
         | QuorumError::NoMajority { nodes, .. }
@@ -147,7 +147,7 @@ pub fn state<'a>(error: &'a QuorumError, node: &str) -> &'a NodeState {
 }
 
 #[track_caller]
-pub fn assert_failed(error: &QuorumError, node: &str, why: &str) {
-    let NodeState::Failed(reason) = state(error, node) else { panic!("{error}") };
+pub fn assert_node_failed(error: &QuorumError, node: &str, why: &str) {
+    let NodeState::Failed(reason) = node_state(error, node) else { panic!("{error}") };
     assert!(reason.contains(why), "{error}");
 }

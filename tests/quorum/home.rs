@@ -23,21 +23,21 @@ use crate::fixture::*;
 type Outcome<T = ()> = Result<T, QuorumError>;
 
 /// Servers of which only the first can be written to, and their ports.
-fn one_primary() -> ([Server; 3], [Option<i64>; 3]) {
-    let servers = start_three();
+fn primary_and_two_read_only_servers() -> ([Server; 3], [Option<i64>; 3]) {
+    let servers = start_three_servers();
     servers[1..].iter().for_each(|server| set_read_only(server, "ON"));
     let ports = servers.each_ref().map(|server| port(&mut connect_to(server)));
     (servers, ports)
 }
 
 /// From now on, only the third can be written to. For longer than what is known of a node is taken for true.
-fn promote_the_third(servers: &[Server; 3]) {
+fn promote_third_server(servers: &[Server; 3]) {
     set_read_only(&servers[0], "ON");
     set_read_only(&servers[2], "OFF");
-    wait_for_more_than_a_second();
+    wait_until_server_info_expires();
 }
 
-fn wait_for_more_than_a_second() {
+fn wait_until_server_info_expires() {
     let start = Instant::now();
     wait_until("a second to pass", || start.elapsed() > Duration::from_millis(1100));
 }
@@ -55,7 +55,7 @@ fn commit<C: Connection>(conn: &mut C) -> QueryResult<()> {
 }
 
 #[test]
-fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is_not() {
+fn a_writable_server_without_innodb_is_chosen_as_home_over_one_with_innodb_read_only() {
     if is_mysql() {
         return skip("MariaDB");
     }
@@ -72,14 +72,14 @@ fn a_writable_server_without_innodb_is_the_home_and_one_with_innodb_read_only_is
 }
 
 #[test]
-fn a_section_that_waited_while_another_server_was_promoted_runs_there() {
-    let (servers, ports) = one_primary();
+fn a_section_that_waited_during_a_promotion_runs_on_the_promoted_server() {
+    let (servers, ports) = primary_and_two_read_only_servers();
     let (quorum, name) = (patient_quorum_of(&servers), fresh("waited"));
-    let mut first = hold_the_first(&servers, &name);
+    let mut first = hold_on_first_node(&servers, &name);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| quorum.run(&lock(&name), |conn| Outcome::Ok(port(conn))));
         wait_until_waiting_on(&servers[0]);
-        promote_the_third(&servers);
+        promote_third_server(&servers);
         assert_eq!(release_lock(&mut first, &name), Some(1));
         assert_eq!(waiting.join().unwrap().unwrap(), ports[2]);
     });
@@ -87,24 +87,24 @@ fn a_section_that_waited_while_another_server_was_promoted_runs_there() {
 }
 
 #[test]
-fn a_guard_gives_the_connection_of_the_promoted_server_unless_a_transaction_is_open_on_the_other() {
-    let (servers, ports) = one_primary();
+fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() {
+    let (servers, ports) = primary_and_two_read_only_servers();
     let (quorum, name) = (patient_quorum_of(&servers), fresh("promoted"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     let begun = guard.with_conn(|conn| begin(conn).map(|()| port(conn)));
     assert_eq!(begun.unwrap().unwrap(), ports[0]);
-    promote_the_third(&servers);
+    promote_third_server(&servers);
     let committed = guard.with_conn(|conn| commit(conn).map(|()| port(conn)));
     assert_eq!(committed.unwrap().unwrap(), ports[0]);
     assert_eq!(guard.with_conn(port).unwrap(), ports[2]);
     guard.with_home(|node, conn| assert_eq!((node, port(conn)), ("c", ports[2]))).unwrap();
 
     set_read_only(&servers[2], "ON");
-    wait_for_more_than_a_second();
+    wait_until_server_info_expires();
     assert_eq!(guard.with_conn(port).unwrap(), ports[0], "none can be written to");
 
     kill_9(&servers[0]);
-    wait_for_more_than_a_second();
+    wait_until_server_info_expires();
     assert_eq!(guard.with_conn(port).unwrap(), ports[1], "the next one");
     guard.release().expect("two of three");
 }
@@ -123,7 +123,7 @@ fn a_section_that_marks_its_connection_broken_is_ok_if_no_transaction_is_open() 
 }
 
 #[test]
-fn a_home_that_is_lost_by_the_panic_of_a_hook_is_acquired_again() {
+fn a_home_that_is_lost_because_a_hook_panics_is_acquired_again() {
     let (quorum, name) = (quorum(), fresh("hook"));
     let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(|conn| {
@@ -131,7 +131,7 @@ fn a_home_that_is_lost_by_the_panic_of_a_hook_is_acquired_again() {
         conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic_on_purpose());
         home
     });
-    wait_for_more_than_a_second();
+    wait_until_server_info_expires();
     assert_ne!(guard.with_conn(port).unwrap(), home.unwrap(), "the home is asked again, which calls the hook");
     wait_until("the node to count again", || guard.nodes() == NAMES);
     guard.release().expect("all three");
@@ -140,7 +140,7 @@ fn a_home_that_is_lost_by_the_panic_of_a_hook_is_acquired_again() {
 
 #[test]
 fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
-    let (servers, name) = (start_three(), fresh("stopped"));
+    let (servers, name) = (start_three_servers(), fresh("stopped"));
     let (quorum, lock) = (quorum_of(&servers), lock(&name).idle_limit(Duration::from_secs(12)));
     let (stopped, is_stopped) = std::sync::mpsc::channel();
     thread::scope(|scope| {
@@ -163,7 +163,7 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
 }
 
 #[test]
-fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_is_no_loss() {
+fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_does_not_lose_the_lock() {
     let lock = unheld_lock().idle_limit(SHORT_IDLE_LIMIT);
     // The statement also outlasts the first check after the limit.
     let statement = format!("DO SLEEP({})", SHORT_IDLE_LIMIT.as_secs() * 4 / 3 + 1);
@@ -180,23 +180,23 @@ fn a_hundred_callers_on_pools_of_eight_all_run_on_the_home() {
 }
 
 #[test]
-fn as_many_guards_as_a_pool_has_connections_are_held_at_once_and_one_more_is_refused() {
+fn pools_of_eight_connections_allow_eight_guards_and_refuse_a_ninth() {
     let quorum = quorum_of(servers());
     let _guards = [(); 8].map(|()| quorum.acquire(&unheld_lock().no_wait()).unwrap());
-    assert_failed(&quorum.acquire(&unheld_lock().no_wait()).unwrap_err(), "a", "make the pool larger");
+    assert_node_failed(&quorum.acquire(&unheld_lock().no_wait()).unwrap_err(), "a", "make the pool larger");
 }
 
 #[test]
-fn a_pool_of_the_home_that_other_code_has_filled_is_waited_for() {
+fn if_other_code_has_exhausted_the_homes_pool_a_section_waits_for_a_connection() {
     /// The home has only the last tenth of this time to report its full pool. After that, it counts as silent.
-    const WITHIN: Duration = Duration::from_secs(30);
+    const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
     let pools = urls(servers()).map(pool_to);
-    let quorum = nodes_of(&pools).answer_within(WITHIN).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
     let (mut taken, start) = ([(); 8].map(|()| pools[0].get().unwrap()), Instant::now());
     let home = port(&mut taken[0]);
     let section = thread::spawn(move || quorum.run(&unheld_lock(), |conn| Outcome::Ok(port(conn))));
-    wait_until("the response time limit to pass", || start.elapsed() > WITHIN);
+    wait_until("the response time limit to pass", || start.elapsed() > LONG_ANSWER_WITHIN);
     drop(taken);
     assert_eq!(section.join().unwrap().unwrap(), home);
 }

@@ -14,19 +14,20 @@ use testkit::{
 use crate::fixture::*;
 
 /// On a busy machine, healthy nodes are not silent for two thirds of it.
-const LIMIT: Duration = Duration::from_secs(12);
+const IDLE_LIMIT: Duration = Duration::from_secs(12);
 
-/// Opens the pool's first connection and sets its `wait_timeout` to [`LIMIT`]. A guard then checks that session three
-/// times per `LIMIT`, even if the lock's idle limit is much longer. Later connections keep the server's default.
+/// Opens the pool's first connection and sets its `wait_timeout` to [`IDLE_LIMIT`]. A guard then checks that session
+/// three times per `IDLE_LIMIT`, even if the lock's idle limit is much longer. Later connections keep the server's
+/// default.
 fn shorten_first_wait_timeout(pool: &Pool<Manager>) {
-    pool.get().unwrap().batch_execute(&format!("SET SESSION wait_timeout = {}", LIMIT.as_secs())).unwrap();
+    pool.get().unwrap().batch_execute(&format!("SET SESSION wait_timeout = {}", IDLE_LIMIT.as_secs())).unwrap();
 }
 
 #[test]
-fn a_session_that_is_killed_is_noticed_and_one_of_three_costs_nothing() {
+fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
     let (quorum, name) = (quorum(), fresh("sessions"));
-    let often = lock(&name).idle_limit(LIMIT);
-    let guard = quorum.acquire(&often).unwrap();
+    let often_checked = lock(&name).idle_limit(IDLE_LIMIT);
+    let guard = quorum.acquire(&often_checked).unwrap();
     let held = holders(servers(), &name);
     kill_session(&servers()[1], held[1].unwrap());
     wait_until("the loss to be noticed", || guard.nodes() == ["a", "c"]);
@@ -35,7 +36,7 @@ fn a_session_that_is_killed_is_noticed_and_one_of_three_costs_nothing() {
     // The lost node may have been acquired again, and the release does not wait for it.
     assert_free(servers(), &name);
 
-    let mut guard = quorum.acquire(&often).unwrap();
+    let mut guard = quorum.acquire(&often_checked).unwrap();
     let held = holders(servers(), &name);
     kill_session(&servers()[0], held[0].unwrap());
     kill_session(&servers()[2], held[2].unwrap());
@@ -43,22 +44,22 @@ fn a_session_that_is_killed_is_noticed_and_one_of_three_costs_nothing() {
     assert!(guard.is_lost());
     let refused = guard.with_conn(|_| unreachable!("it is lost")).map(|()| "run").expect_err("one of three");
     assert!(!refused.is_transient(), "{refused}");
-    assert_eq!(*state(&refused, "b"), NodeState::Held, "{refused}");
+    assert_eq!(*node_state(&refused, "b"), NodeState::Held, "{refused}");
     let lost = guard.release().expect_err("one of three");
-    assert_eq!(*state(&lost, "b"), NodeState::Confirmed, "{lost}");
+    assert_eq!(*node_state(&lost, "b"), NodeState::Confirmed, "{lost}");
     for error in [refused, lost] {
         assert!(matches!(error, QuorumError::Lost { .. }), "{error}");
         for node in ["a", "c"] {
-            assert_failed(&error, node, "lost before the end: ");
+            assert_node_failed(&error, node, "lost before the end: ");
         }
     }
     assert_free(servers(), &name);
 }
 
 #[test]
-fn the_homes_session_is_watched_while_the_closure_uses_it() {
+fn a_killed_session_on_the_home_is_noticed_while_the_closure_has_the_connection() {
     let (quorum, name) = (quorum(), fresh("home_killed"));
-    let mut guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let held = holders(servers(), &name);
     let watch = guard.watch();
     let seen = guard.with_conn(|conn| {
@@ -68,7 +69,7 @@ fn the_homes_session_is_watched_while_the_closure_uses_it() {
         watch.lost(SOON)
     });
     assert!(seen.unwrap(), "the loss was not noticed");
-    assert_failed(&guard.release().expect_err("one of three"), "a", "lost before the end: connection ");
+    assert_node_failed(&guard.release().expect_err("one of three"), "a", "lost before the end: connection ");
     assert_free(servers(), &name);
 }
 
@@ -78,7 +79,7 @@ fn the_homes_session_is_watched_while_the_closure_uses_it() {
 fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_section() {
     let ([_, b, c], proxy) = (urls(servers()), InterruptingProxy::to(servers()[0].tcp_url()));
     let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("briefly_unreachable"));
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     shorten_first_wait_timeout(&pools[0]);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     let watch = guard.watch();
@@ -95,21 +96,21 @@ fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_sect
 
 /// As by a firewall, which lets new ones through.
 #[test]
-fn a_connection_that_was_forgotten_on_the_way_costs_no_home() {
-    const LIMIT: Duration = Duration::from_secs(36);
+fn the_home_stays_a_member_if_a_firewall_has_dropped_its_spare_connection() {
+    const IDLE_LIMIT: Duration = Duration::from_secs(36);
 
     let (proxy, [_, b, c]) = (Proxy::to(&servers()[0]), urls(servers()));
     let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("forgotten"));
     // Two queries about the session, of which the first is in vain, take a third of the limit.
-    let quorum = nodes_of(&pools).answer_within(LIMIT / 6).build().unwrap();
-    let forgotten = pools[0].get().expect("a connection");
+    let quorum = builder_for_pools(&pools).answer_within(IDLE_LIMIT / 6).build().unwrap();
+    let spare = pools[0].get().expect("a connection");
     proxy.partition();
-    let mut guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     guard
         .with_conn(|_| {
-            drop(forgotten);
+            drop(spare);
             // Longer than a member may be silent.
-            thread::sleep(LIMIT * 3 / 4);
+            thread::sleep(IDLE_LIMIT * 3 / 4);
         })
         .unwrap();
     assert_eq!(guard.nodes(), NAMES);
@@ -118,7 +119,7 @@ fn a_connection_that_was_forgotten_on_the_way_costs_no_home() {
 }
 
 #[test]
-fn once_the_guard_is_released_its_watch_says_that_the_lock_is_not_held() {
+fn a_watch_reports_the_lock_as_lost_once_the_guard_is_released() {
     let guard = quorum().acquire(&lock(&fresh("watched"))).unwrap();
     let watch = guard.watch();
     let waits = thread::spawn(move || watch.lost(SOON));
@@ -129,9 +130,9 @@ fn once_the_guard_is_released_its_watch_says_that_the_lock_is_not_held() {
 /// As in a rolling restart of all nodes, one after the other.
 #[test]
 fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
-    let mut servers = start_three();
+    let mut servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("rolling"));
-    let mut guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let mut guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     for node in [1, 0, 2] {
         kill_9(&servers[node]);
         wait_until("the loss to be noticed", || guard.nodes().len() == 2);
@@ -147,10 +148,10 @@ fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
 
 #[test]
 fn a_node_that_was_down_at_first_is_acquired_later() {
-    let mut servers = start_three();
+    let mut servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("late"));
     kill_9(&servers[0]);
-    let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     assert_eq!(guard.nodes(), ["b", "c"]);
     servers[0].start_again().unwrap();
     // The pauses of the pool, of the probe and of the guard add up to half a minute.
@@ -163,11 +164,11 @@ fn a_node_that_was_down_at_first_is_acquired_later() {
 fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection() {
     let ([a, _, c], proxy) = (urls(servers()), Proxy::to(&servers()[1]));
     let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("hung"));
-    let quorum = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
     // The partition only affects this idle connection. The thread that checks it out hangs until the test ends.
     drop(pools[1].get().unwrap());
     proxy.partition();
-    let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     proxy.until_withheld();
     wait_until("the node to count", || guard.nodes() == NAMES);
     guard.release().expect("all three nodes hold the lock");
@@ -179,7 +180,7 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
 #[test]
 fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
     let (pools, name) = (urls(servers()).map(pool_to), fresh("acquired_again"));
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     pools.iter().for_each(shorten_first_wait_timeout);
     let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     let before = holders(servers(), &name);
@@ -195,7 +196,7 @@ fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_che
 #[test]
 fn a_lock_that_was_lost_stays_lost_although_its_nodes_are_acquired_again() {
     let (quorum, name) = (quorum(), fresh("regained"));
-    let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let before = holders(servers(), &name);
     for node in [1, 2] {
         kill_session(&servers()[node], before[node].unwrap());
@@ -208,10 +209,10 @@ fn a_lock_that_was_lost_stays_lost_although_its_nodes_are_acquired_again() {
 }
 
 #[test]
-fn a_member_that_was_silent_for_a_while_and_has_held_the_lock_counts_again() {
-    let servers = start_three();
+fn a_silent_node_that_kept_the_lock_becomes_a_member_again_when_it_responds() {
+    let servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("awhile"));
-    let guard = quorum.acquire(&lock(&name).idle_limit(LIMIT)).unwrap();
+    let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     let held = holders(&servers, &name);
     stop(&servers[2]);
     wait_until("the silence to be noticed", || guard.nodes() == ["a", "b"]);

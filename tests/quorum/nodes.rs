@@ -23,20 +23,23 @@ use crate::{checkouts::CheckoutLog, fixture::*};
 type Outcome<T = ()> = Result<T, QuorumError>;
 
 /// Nothing listens there.
-const REFUSING: &str = "root@127.0.0.1:1/test";
+const REFUSING_ADDRESS: &str = "root@127.0.0.1:1/test";
 
 /// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes
 /// less, also on a busy machine.
-const NOTICEABLE: Duration = Duration::from_secs(12);
+const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
 /// The response time limit of tests that wait for several probes, because it is also the pause between two probes. On a
 /// busy machine, healthy nodes may exceed this limit, so those tests retry a section that fails.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 #[test]
-fn one_node_that_refuses_connections_is_done_without() {
+fn a_node_that_refuses_connections_is_skipped_and_does_not_delay_the_next_section() {
     let [a, b, _] = urls(servers());
-    let quorum = nodes([a, b, &test_server::with_scheme(REFUSING)]).answer_within(NOTICEABLE).build().unwrap();
+    let quorum = builder_for_urls([a, b, &test_server::with_scheme(REFUSING_ADDRESS)])
+        .answer_within(LONG_ANSWER_WITHIN)
+        .build()
+        .unwrap();
     let name = fresh("refusing");
     let guard = quorum.acquire(&lock(&name)).unwrap();
     assert_eq!(guard.nodes(), ["a", "b"]);
@@ -45,17 +48,18 @@ fn one_node_that_refuses_connections_is_done_without() {
     let start = Instant::now();
     quorum.run(&lock(&name), |_| Outcome::Ok(())).unwrap();
     // Its pool gets nine tenths of that time.
-    assert!(start.elapsed() < NOTICEABLE * 3 / 4, "it was asked again");
+    assert!(start.elapsed() < LONG_ANSWER_WITHIN * 3 / 4, "it was asked again");
     assert_free(servers(), &name);
 }
 
 #[test]
-fn two_nodes_that_refuse_connections_are_no_majority_and_the_third_is_not_asked_for_the_lock() {
+fn two_nodes_that_refuse_connections_cause_a_no_majority_error_and_leave_the_lock_free() {
     let [a, ..] = urls(servers());
-    let quorum = nodes([a, &test_server::with_scheme(REFUSING), &test_server::with_scheme(REFUSING)])
-        .answer_within(Duration::from_secs(2))
-        .build()
-        .unwrap();
+    let quorum =
+        builder_for_urls([a, &test_server::with_scheme(REFUSING_ADDRESS), &test_server::with_scheme(REFUSING_ADDRESS)])
+            .answer_within(Duration::from_secs(2))
+            .build()
+            .unwrap();
     let name = fresh("alone");
     // Also after attempts that did not ask them any more. On a busy machine, one of them may first be told as silent.
     wait_until("both to be told as failed", || {
@@ -63,17 +67,19 @@ fn two_nodes_that_refuse_connections_are_no_majority_and_the_third_is_not_asked_
         let error = outcome.expect_err("no majority");
         assert!(matches!(error, QuorumError::NoMajority { needed: 2, .. }), "{error}");
         assert!(error.is_transient() && !error.work_ran());
-        ["b", "c"].iter().all(|node| matches!(state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1")))
+        ["b", "c"]
+            .iter()
+            .all(|node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1")))
     });
     assert_free(servers(), &name);
 }
 
 #[test]
-fn a_node_whose_probes_fail_stays_left_out_of_later_sections() {
+fn later_sections_keep_skipping_a_node_whose_probes_fail() {
     let ([a, b, _], checkouts) = (urls(servers()), CheckoutLog::default());
-    let refusing = Manager::new(test_server::with_scheme(REFUSING));
+    let refusing = Manager::new(test_server::with_scheme(REFUSING_ADDRESS));
     let refusing = pool_builder().event_handler(Box::new(checkouts.clone())).build_unchecked(refusing);
-    let quorum = nodes_of(&[pool_to(a), pool_to(b), refusing]).answer_within(PROBE_PAUSE).build().unwrap();
+    let quorum = builder_for_pools(&[pool_to(a), pool_to(b), refusing]).answer_within(PROBE_PAUSE).build().unwrap();
     wait_until("a section to succeed after two failed probes", || {
         let failed_probes = checkouts.by_probes().len();
         quorum.run(&unheld_lock(), |_| Outcome::Ok(())).is_ok() && failed_probes >= 2
@@ -89,7 +95,7 @@ fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
     // If the pool tested its connections, each probe would spend its time waiting for a checkout.
     let failing = pool_builder().test_on_check_out(false).event_handler(Box::new(checkouts.clone()));
     let pools = [pool_to(a), pool_to(b), failing.build_unchecked(Manager::new(proxy.url()))];
-    let quorum = nodes_of(&pools).answer_within(PROBE_PAUSE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PROBE_PAUSE).build().unwrap();
     let only_connection = pools[2].get().unwrap();
     // Every statement fails from now on, so the pool can't set up another connection, and the node is left out.
     proxy.interrupt(u32::MAX, "");
@@ -106,23 +112,23 @@ fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
 }
 
 #[test]
-fn a_node_that_is_back_is_used_again() {
-    with_silent_b(|quorum, proxy, name| {
+fn a_silent_node_is_used_again_once_it_responds() {
+    with_proxy_to_b(|quorum, proxy, name| {
         proxy.partition();
         let guard = quorum.acquire(&lock(name)).unwrap();
         assert_eq!(guard.nodes(), ["a", "c"]);
         guard.release().unwrap();
         proxy.resume();
-        wait_until_all_are_used(quorum);
+        wait_until_all_nodes_are_used(quorum);
     });
 }
 
 /// With a connection to each node that is there, the second through a proxy.
-fn with_silent_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
+fn with_proxy_to_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
     let pools = [a, proxy.url(), c].map(pool_to);
-    let quorum = nodes_of(&pools).answer_within(NOTICEABLE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
     let name = fresh("silent");
     quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("a section");
     wait_until("an idle connection", || pools.iter().all(|pool| pool.state().idle_connections > 0));
@@ -133,21 +139,21 @@ fn with_silent_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
 }
 
 #[test]
-fn a_node_that_is_silent_costs_one_section_its_response_time_limit_and_the_next_ones_nothing() {
-    with_silent_b(|quorum, proxy, name| {
+fn a_silent_node_delays_one_section_by_the_response_time_limit_but_not_the_next_section() {
+    with_proxy_to_b(|quorum, proxy, name| {
         proxy.partition();
         let start = Instant::now();
         quorum.run(&lock(name), |_| Outcome::Ok(())).unwrap();
-        assert!(start.elapsed() >= NOTICEABLE * 4 / 5, "nobody waited for it");
+        assert!(start.elapsed() >= LONG_ANSWER_WITHIN * 4 / 5, "nobody waited for it");
         let start = Instant::now();
         quorum.run(&lock(name), |_| Outcome::Ok(())).unwrap();
-        assert!(start.elapsed() < NOTICEABLE, "it was waited for again");
+        assert!(start.elapsed() < LONG_ANSWER_WITHIN, "it was waited for again");
     });
 }
 
 #[test]
-fn a_node_that_goes_silent_in_a_section_does_not_hold_up_its_end() {
-    with_silent_b(|quorum, proxy, name| {
+fn a_node_that_goes_silent_during_a_section_does_not_delay_the_release() {
+    with_proxy_to_b(|quorum, proxy, name| {
         let mut ended = Instant::now();
         let section = quorum.run(&lock(name), |_| {
             proxy.partition();
@@ -155,12 +161,12 @@ fn a_node_that_goes_silent_in_a_section_does_not_hold_up_its_end() {
             Outcome::Ok(())
         });
         section.expect("two have confirmed");
-        assert!(ended.elapsed() < NOTICEABLE, "it was waited for: {:?}", ended.elapsed());
+        assert!(ended.elapsed() < LONG_ANSWER_WITHIN, "it was waited for: {:?}", ended.elapsed());
     });
 }
 
 #[test]
-fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
+fn a_section_that_waits_on_the_first_node_uses_the_others_if_that_node_goes_silent() {
     let proxy = Proxy::to(&servers()[0]);
     let [_, b, c] = urls(servers());
     let pools = [proxy.url(), b, c].map(pool_to);
@@ -168,12 +174,12 @@ fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
     let mut conns = [(), ()].map(|()| pools[0].get().expect("a connection"));
     let sessions = conns.each_mut().map(id);
     drop(conns);
-    let waiting = nodes_of(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
+    let waiting = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
     let (holding, name) = (quorum(), fresh("silent_first"));
     let held = holding.acquire(&lock(&name)).unwrap();
     // Its deadline would end the wait, too.
-    let patient = lock(&name).timeout(NEVER);
-    let section = thread::spawn(move || waiting.run(&patient, |conn| Outcome::Ok(id(conn))));
+    let long_wait = lock(&name).timeout(NEVER);
+    let section = thread::spawn(move || waiting.run(&long_wait, |conn| Outcome::Ok(id(conn))));
     wait_until("it to wait", || sessions.iter().any(|session| waits_for_lock(&servers()[0], *session)));
     proxy.partition();
     held.release().unwrap();
@@ -185,20 +191,20 @@ fn a_first_node_that_goes_silent_while_a_section_waits_there_is_left_out() {
 }
 
 #[test]
-fn two_nodes_that_are_one_server_are_refused_with_their_names() {
+fn two_nodes_on_the_same_server_are_refused_with_an_error_that_names_both() {
     let [a, b, _] = urls(servers());
-    let quorum = nodes([a, b, a]).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_urls([a, b, a]).answer_within(PATIENCE).build().unwrap();
     let error = quorum.run(&lock(&fresh("same")), |_| Outcome::Ok(())).expect_err("no quorum");
     let QuorumError::SameServer { first, second, .. } = &error else { panic!("{error}") };
     assert_eq!([first.as_str(), second], ["a", "c"]);
 }
 
 #[test]
-fn a_pool_that_leads_to_another_server_than_before_is_left_out() {
-    let [fourth, ..] = start_three();
+fn a_node_whose_pool_now_connects_to_a_different_server_is_skipped() {
+    let [fourth, ..] = start_three_servers();
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
-    let quorum = nodes([a, proxy.url(), c]).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_urls([a, proxy.url(), c]).answer_within(PATIENCE).build().unwrap();
     let name = fresh("moved");
     quorum.run(&lock(&name), |_| Outcome::Ok(())).unwrap();
     proxy.lead_to(&fourth);
@@ -207,19 +213,21 @@ fn a_pool_that_leads_to_another_server_than_before_is_left_out() {
     assert_eq!(guard.nodes(), ["a", "c"]);
     guard.release().unwrap();
 
-    let all_moved =
-        nodes([a, proxy.url(), &test_server::with_scheme(REFUSING)]).answer_within(ANSWER_WITHIN).build().unwrap();
+    let all_moved = builder_for_urls([a, proxy.url(), &test_server::with_scheme(REFUSING_ADDRESS)])
+        .answer_within(ANSWER_WITHIN)
+        .build()
+        .unwrap();
     all_moved.run(&lock(&name), |_| Outcome::Ok(())).expect("for a quorum of its own, it has always been there");
     proxy.lead_to(&servers()[1]);
     proxy.close();
     let waiting = lock(&name).timeout(Duration::from_secs(1));
     let error = all_moved.run(&waiting, |_| Outcome::Ok(())).expect_err("one of three");
-    assert_failed(&error, "b", "now connects to server");
+    assert_node_failed(&error, "b", "now connects to server");
 }
 
 #[test]
-fn the_home_is_the_first_node_that_can_be_written_to_unless_it_is_chosen() {
-    let servers = start_three();
+fn the_home_is_the_first_writable_node_unless_a_home_is_configured() {
+    let servers = start_three_servers();
     connect_to(&servers[0]).batch_execute("SET GLOBAL read_only = ON").unwrap();
     let port = |conn: &mut _| number(conn, "SELECT @@port AS number");
     let ports = servers.each_ref().map(|server| port(&mut connect_to(server)));
@@ -228,22 +236,23 @@ fn the_home_is_the_first_node_that_can_be_written_to_unless_it_is_chosen() {
         let found = quorum.run(&unheld_lock(), |conn| Outcome::Ok(port(&mut **conn))).expect("a home");
         ports.iter().position(|other| *other == found).unwrap()
     };
-    let of = || nodes(urls(&servers)).answer_within(ANSWER_WITHIN);
-    assert_eq!(home(of()), 1, "the first is read-only");
-    assert_eq!(home(of().home("c")), 2);
-    assert_eq!(home(of().required_home("c")), 2);
-    assert_eq!(home(of().home("a")), 0);
+    let builder = || builder_for_urls(urls(&servers)).answer_within(ANSWER_WITHIN);
+    assert_eq!(home(builder()), 1, "the first is read-only");
+    assert_eq!(home(builder().home("c")), 2);
+    assert_eq!(home(builder().required_home("c")), 2);
+    assert_eq!(home(builder().home("a")), 0);
 
     kill_9(&servers[2]);
-    assert_eq!(home(of().home("c")), 1, "the next best");
-    let (quorum, waiting) = (of().required_home("c").build().unwrap(), unheld_lock().timeout(Duration::from_secs(2)));
+    assert_eq!(home(builder().home("c")), 1, "the next best");
+    let (quorum, waiting) =
+        (builder().required_home("c").build().unwrap(), unheld_lock().timeout(Duration::from_secs(2)));
     let error = quorum.run(&waiting, |_| Outcome::Ok(())).expect_err("no home");
     assert!(matches!(error, QuorumError::NoMajority { .. }), "{error}");
 }
 
 #[test]
-fn a_section_survives_the_kill_of_one_node_and_not_of_two() {
-    let mut servers = start_three();
+fn a_section_survives_the_crash_of_one_node_but_not_of_two() {
+    let mut servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("killed"));
     let one = quorum.run(&lock(&name), |_| {
         kill_9(&servers[2]);
@@ -256,8 +265,8 @@ fn a_section_survives_the_kill_of_one_node_and_not_of_two() {
     });
     let lost = two.expect_err("one of three");
     assert!(matches!(lost, QuorumError::Lost { .. }) && lost.work_ran() && !lost.is_transient(), "{lost}");
-    assert_eq!(*state(&lost, "a"), NodeState::Confirmed, "{lost}");
-    assert!(matches!(state(&lost, "b"), NodeState::Failed(_)), "{lost}");
+    assert_eq!(*node_state(&lost, "a"), NodeState::Confirmed, "{lost}");
+    assert!(matches!(node_state(&lost, "b"), NodeState::Failed(_)), "{lost}");
 
     servers[1].start_again().unwrap();
     servers[2].start_again().unwrap();
@@ -266,8 +275,8 @@ fn a_section_survives_the_kill_of_one_node_and_not_of_two() {
 }
 
 #[test]
-fn a_node_that_was_restarted_in_a_section_does_not_confirm() {
-    let mut servers = start_three();
+fn a_node_that_was_restarted_during_a_section_does_not_confirm_the_release() {
+    let mut servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("restarted"));
     // However long the restarts take, only the release finds out about them.
     let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
@@ -276,14 +285,14 @@ fn a_node_that_was_restarted_in_a_section_does_not_confirm() {
         servers[node].start_again().unwrap();
     }
     let lost = guard.release().expect_err("both have forgotten the lock");
-    assert_eq!(*state(&lost, "a"), NodeState::Confirmed, "{lost}");
+    assert_eq!(*node_state(&lost, "a"), NodeState::Confirmed, "{lost}");
     quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("they are the same servers still");
     assert_free(&servers, &name);
 }
 
 #[test]
-fn a_node_that_is_stopped_in_a_section_and_runs_on_later_keeps_no_lock() {
-    let servers = start_three();
+fn a_node_that_is_suspended_during_a_section_frees_the_lock_after_it_resumes() {
+    let servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("stopped"));
     for node in [2, 0] {
         let section = quorum.run(&lock(&name), |_| {
@@ -293,14 +302,14 @@ fn a_node_that_is_stopped_in_a_section_and_runs_on_later_keeps_no_lock() {
         section.expect("two of three");
         resume(&servers[node]);
         wait_until("the lock to be free everywhere", || holders(&servers, &name) == [None; 3]);
-        wait_until_all_are_used(&quorum);
+        wait_until_all_nodes_are_used(&quorum);
     }
     assert_free(&servers, &name);
 }
 
 #[test]
-fn a_section_that_does_not_wait_runs_although_a_node_goes_silent_and_blames_no_other() {
-    with_silent_b(|quorum, proxy, name| {
+fn try_run_succeeds_with_a_silent_node_and_the_healthy_nodes_stay_in_use() {
+    with_proxy_to_b(|quorum, proxy, name| {
         proxy.partition();
         let section = quorum.try_run(&lock(name), |_| Outcome::Ok(()));
         assert_eq!(section.expect("two of three"), Some(()));
@@ -312,31 +321,31 @@ fn a_section_that_does_not_wait_runs_although_a_node_goes_silent_and_blames_no_o
 }
 
 #[test]
-fn connections_that_are_silent_for_ever_do_not_keep_out_a_node_that_responds_to_others() {
+fn a_node_whose_old_connections_hang_forever_is_used_again_on_new_connections() {
     /// Three times that, until another look follows one that hangs. On a busy machine, a healthy node may be late.
-    const SHORT: Duration = Duration::from_secs(2);
+    const SHORT_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
     let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("for_ever"));
     let pool = &pools[1];
-    let quorum = nodes_of(&pools).answer_within(SHORT).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(SHORT_ANSWER_WITHIN).build().unwrap();
     drop([(); 5].map(|()| pool.get().expect("a connection")));
     proxy.partition();
     // One is for the section, and the others are for those who look whether the node is back.
     wait_until("a section on the others", || quorum.run(&lock(&name), |_| Outcome::Ok(())).is_ok());
-    wait_until_all_are_used(&quorum);
+    wait_until_all_nodes_are_used(&quorum);
 }
 
 /// A firewall that forgets connections lets new ones through: without a bound, each section would leave one more thread
 /// behind.
 #[test]
-fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses() {
+fn a_node_with_32_detached_workers_is_skipped_until_they_get_their_responses() {
     let (b, c) = (Proxy::to(&servers()[1]), Proxy::to(&servers()[2]));
     let pool = |url| Pool::builder().max_size(40).min_idle(Some(0)).build_unchecked(Manager::new(url));
     let pools = [servers()[0].url(), b.url(), c.url()].map(pool);
     // Of 64 healthy responses, none may be late.
-    let quorum = nodes_of(&pools).answer_within(NOTICEABLE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
     let name = fresh("waited_for");
     let guards: Vec<_> = (0..32).map(|each| quorum.acquire(&lock(&format!("{name}_{each}"))).unwrap()).collect();
     b.partition();
@@ -355,12 +364,12 @@ fn a_node_for_which_32_threads_wait_is_not_asked_until_they_have_their_responses
 /// Sections leave a node out while 32 threads hang on it. A thread that has already ended when its section stops
 /// waiting for it must not count towards that limit, because nothing would ever lower the count again.
 #[test]
-fn a_node_is_still_used_after_32_of_its_threads_have_panicked() {
+fn a_node_is_still_used_after_32_of_its_workers_have_panicked() {
     /// A guard notices that a thread has ended after two thirds of this time.
     const IDLE_LIMIT: Duration = Duration::from_secs(12);
 
     let pools = urls(servers()).map(|url| pool_builder().max_size(40).build_unchecked(Manager::new(url)));
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let guards = [(); 32].map(|()| {
         let mut guard = quorum.acquire(&unheld_lock().idle_limit(IDLE_LIMIT)).unwrap();
         // The thread of node `a` runs this hook when it next checks its session.
@@ -369,5 +378,5 @@ fn a_node_is_still_used_after_32_of_its_threads_have_panicked() {
     });
     wait_until("all guards to lose the node", || guards.iter().all(|guard| !guard.nodes().contains(&"a")));
     drop(guards);
-    wait_until_all_are_used(&quorum);
+    wait_until_all_nodes_are_used(&quorum);
 }

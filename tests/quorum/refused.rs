@@ -11,12 +11,12 @@ use testkit::world::Manager;
 
 use crate::fixture::pool_to;
 
-const NOWHERE: &str = "root@127.0.0.1:1/test";
+const REFUSING_ADDRESS: &str = "root@127.0.0.1:1/test";
 
-fn of(names: &[&str]) -> QuorumBuilder<Manager> {
-    names
-        .iter()
-        .fold(Quorum::builder(), |builder, name| builder.node(*name, pool_to(&test_server::with_scheme(NOWHERE))))
+fn builder_with_nodes(names: &[&str]) -> QuorumBuilder<Manager> {
+    names.iter().fold(Quorum::builder(), |builder, name| {
+        builder.node(*name, pool_to(&test_server::with_scheme(REFUSING_ADDRESS)))
+    })
 }
 
 #[track_caller]
@@ -26,36 +26,36 @@ fn assert_refused(builder: QuorumBuilder<Manager>, expected: &InvalidQuorum) {
 
 #[test]
 fn fewer_than_three_nodes_and_more_than_64_are_refused() {
-    assert_refused(of(&[]), &InvalidQuorum::NodeCount(0));
-    assert_refused(of(&["a", "b"]), &InvalidQuorum::NodeCount(2));
+    assert_refused(builder_with_nodes(&[]), &InvalidQuorum::NodeCount(0));
+    assert_refused(builder_with_nodes(&["a", "b"]), &InvalidQuorum::NodeCount(2));
     let names: Vec<String> = (0..65).map(|number| number.to_string()).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    assert_refused(of(&names), &InvalidQuorum::NodeCount(65));
-    of(&names[..64]).build().expect("64 nodes");
-    of(&["a", "b", "c", "d"]).build().expect("an even number of nodes");
+    assert_refused(builder_with_nodes(&names), &InvalidQuorum::NodeCount(65));
+    builder_with_nodes(&names[..64]).build().expect("64 nodes");
+    builder_with_nodes(&["a", "b", "c", "d"]).build().expect("an even number of nodes");
 }
 
 #[test]
-fn two_nodes_of_one_name_are_refused() {
-    assert_refused(of(&["a", "b", "c", "b"]), &InvalidQuorum::SameName("b".into()));
+fn two_nodes_with_the_same_name_are_refused() {
+    assert_refused(builder_with_nodes(&["a", "b", "c", "b"]), &InvalidQuorum::SameName("b".into()));
 }
 
 #[test]
-fn a_home_that_is_no_node_is_refused() {
-    assert_refused(of(&["a", "b", "c"]).home("d"), &InvalidQuorum::UnknownHome("d".into()));
-    assert_refused(of(&["a", "b", "c"]).required_home("d"), &InvalidQuorum::UnknownHome("d".into()));
+fn a_home_that_is_not_one_of_the_nodes_is_refused() {
+    assert_refused(builder_with_nodes(&["a", "b", "c"]).home("d"), &InvalidQuorum::UnknownHome("d".into()));
+    assert_refused(builder_with_nodes(&["a", "b", "c"]).required_home("d"), &InvalidQuorum::UnknownHome("d".into()));
 }
 
 #[test]
-fn a_response_time_limit_of_zero_is_refused() {
+fn a_response_time_limit_below_a_millisecond_or_above_an_hour_is_refused() {
     for time in [Duration::ZERO, Duration::from_micros(999), Duration::from_secs(3601)] {
-        assert_refused(of(&["a", "b", "c"]).answer_within(time), &InvalidQuorum::AnswerWithin(time));
+        assert_refused(builder_with_nodes(&["a", "b", "c"]).answer_within(time), &InvalidQuorum::AnswerWithin(time));
     }
 }
 
 #[test]
-fn a_lock_that_is_not_one_name_is_refused_and_nothing_is_asked() {
-    let quorum = of(&["a", "b", "c"]).build().unwrap();
+fn unsupported_kinds_of_lock_are_refused_without_a_reachable_node() {
+    let quorum = builder_with_nodes(&["a", "b", "c"]).build().unwrap();
     let locks = [
         NamedLock::all_of(["one", "two"]).unwrap(),
         Permits::new("many", 3).unwrap().permit(),
@@ -71,8 +71,8 @@ fn a_lock_that_is_not_one_name_is_refused_and_nothing_is_asked() {
 }
 
 #[test]
-fn an_idle_limit_that_no_server_has_is_refused() {
-    let quorum = of(&["a", "b", "c"]).build().unwrap();
+fn an_idle_limit_below_one_second_is_refused() {
+    let quorum = builder_with_nodes(&["a", "b", "c"]).build().unwrap();
     let lock = NamedLock::new("short").unwrap().idle_limit(Duration::from_millis(900));
     let refused = quorum.acquire(&lock).expect_err("refused");
     assert!(matches!(refused, QuorumError::Lock(NamedLockError::InvalidIdleLimit(_))), "{refused}");

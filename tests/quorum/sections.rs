@@ -33,7 +33,7 @@ use crate::fixture::*;
 type Outcome<T = ()> = Result<T, QuorumError>;
 
 #[test]
-fn the_closure_runs_on_a_connection_that_holds_the_lock_and_it_is_held_on_all_nodes() {
+fn the_lock_is_held_on_all_nodes_and_the_closure_gets_the_holding_session_of_the_first() {
     let (quorum, name) = (quorum(), fresh("held"));
     let session = quorum.run(&lock(&name), |conn| {
         let held = holders(servers(), &name);
@@ -46,7 +46,7 @@ fn the_closure_runs_on_a_connection_that_holds_the_lock_and_it_is_held_on_all_no
 }
 
 #[test]
-fn the_error_of_the_closure_comes_back_and_the_lock_is_free() {
+fn the_closures_error_is_returned_and_the_lock_is_released() {
     let (quorum, name) = (quorum(), fresh("error"));
     let outcome: Outcome = quorum.run(&lock(&name), |conn| {
         sql_query("SELECT * FROM no_such_table").execute(conn)?;
@@ -110,7 +110,7 @@ fn a_transaction_that_is_left_open_is_rolled_back_before_any_node_is_released() 
 }
 
 #[test]
-fn a_timeout_says_who_holds_the_lock_on_each_node() {
+fn a_timeout_error_reports_the_holder_on_each_node() {
     let (one, other, name) = (quorum(), quorum(), fresh("busy"));
     let held = one.acquire(&lock(&name)).unwrap();
     let expected = holders(servers(), &name);
@@ -129,7 +129,7 @@ fn a_timeout_says_who_holds_the_lock_on_each_node() {
 }
 
 #[test]
-fn a_section_without_a_majority_releases_the_first_node_at_its_timeout_or_waits_for_the_next() {
+fn with_two_busy_nodes_try_run_releases_the_first_node_and_acquire_waits_for_the_second() {
     let (quorum, name) = (quorum(), fresh("minority"));
     let [mut second, _third] = [1, 2].map(|node| {
         let mut conn = connect_to(&servers()[node]);
@@ -150,17 +150,17 @@ fn a_section_without_a_majority_releases_the_first_node_at_its_timeout_or_waits_
 
 /// Its pool would otherwise get it back with shortened timeouts, or with the lock.
 #[test]
-fn a_session_is_killed_if_its_timeouts_its_acquire_or_its_release_fail() {
+fn a_session_is_killed_if_setting_its_timeouts_acquiring_or_releasing_fails() {
     for (times, sql) in [(ATTEMPTS, "SET SESSION wait_timeout"), (1, "GET_LOCK("), (1 + ATTEMPTS, "RELEASE_LOCK(")] {
         let (name, proxy) = (fresh("interrupted"), InterruptingProxy::to(servers()[2].tcp_url()));
         let [a, b, _] = urls(servers());
         let pools = [a, b, proxy.url()].map(pool_to);
         let session = id(&mut pools[2].get().unwrap());
         proxy.interrupt(times, sql);
-        let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+        let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
         quorum.run(&lock(&name), |_| Outcome::Ok(())).expect("two of three");
-        let is_there = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {session}", process_list());
-        wait_until("the session to be gone", || number(&mut connect_to(&servers()[2]), &is_there) == Some(0));
+        let count_sessions = format!("SELECT COUNT(*) AS number FROM {} WHERE ID = {session}", process_list());
+        wait_until("the session to be gone", || number(&mut connect_to(&servers()[2]), &count_sessions) == Some(0));
         assert_free(servers(), &name);
     }
 }
@@ -178,7 +178,7 @@ fn a_section_that_does_not_wait_runs_only_if_the_lock_is_free() {
 }
 
 #[test]
-fn a_section_inside_itself_is_refused_and_over_another_lock_it_runs() {
+fn a_nested_section_is_refused_for_the_same_lock_but_runs_for_another_lock() {
     let (quorum, name) = (quorum(), fresh("inner"));
     let inner = quorum.run(&lock(&name), |_| {
         quorum.run(&lock(&fresh("another")), |_| Outcome::Ok(()))?;
@@ -189,7 +189,7 @@ fn a_section_inside_itself_is_refused_and_over_another_lock_it_runs() {
 }
 
 #[test]
-fn sections_of_several_processes_and_threads_never_overlap() {
+fn sections_of_several_quorums_and_threads_never_overlap() {
     const PROCESSES: u32 = 4;
     const THREADS: u32 = 2;
     const ROUNDS: u32 = 8;
@@ -219,7 +219,7 @@ fn sections_of_several_processes_and_threads_never_overlap() {
 }
 
 #[test]
-fn the_sessions_go_back_to_their_pools_with_the_timeouts_that_they_had() {
+fn sessions_return_to_their_pools_with_their_original_wait_timeout() {
     let name = fresh("timeouts");
     let pools = urls(servers()).map(pool_to);
     let timeouts = || {
@@ -227,7 +227,7 @@ fn the_sessions_go_back_to_their_pools_with_the_timeouts_that_they_had() {
         pools.each_ref().map(|pool| number(&mut pool.get().unwrap(), wait))
     };
     let before = timeouts();
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let inside = quorum.run(&lock(&name), |conn| Outcome::Ok(number(conn, "SELECT @@session.wait_timeout AS number")));
     assert_eq!(inside.unwrap(), Some(30));
     wait_until("the connections to be back", || pools.iter().all(|pool| pool.state().idle_connections > 0));
@@ -235,43 +235,43 @@ fn the_sessions_go_back_to_their_pools_with_the_timeouts_that_they_had() {
 }
 
 #[test]
-fn a_pool_without_a_free_connection_is_told_from_a_server_that_is_down() {
+fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
-    let of = |within| nodes_of(&pools).answer_within(within).build().unwrap();
-    let guard = of(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
-    let (second, mut told) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
+    let quorum_with_limit = |within| builder_for_pools(&pools).answer_within(within).build().unwrap();
+    let guard = quorum_with_limit(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
+    let (second, mut reporting_quorum) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
     // There is a tenth of the response time limit to say so. On a busy machine, that may take longer, and a node is
     // told as silent.
     wait_until("all nodes to be told as without a connection", || {
-        let quorum = of(ANSWER_WITHIN);
+        let quorum = quorum_with_limit(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
         assert!(matches!(error, QuorumError::NoMajority { .. }), "{error}");
-        let is_told =
-            |node| matches!(state(&error, node), NodeState::Failed(why) if why.contains("make the pool larger"));
-        told = NAMES.into_iter().all(is_told).then_some(quorum);
-        told.is_some()
+        let reports_full_pool =
+            |node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("make the pool larger"));
+        reporting_quorum = NAMES.into_iter().all(reports_full_pool).then_some(quorum);
+        reporting_quorum.is_some()
     });
     guard.release().unwrap();
-    told.unwrap().run(&second, |_| Outcome::Ok(())).expect("no node was taken for down");
+    reporting_quorum.unwrap().run(&second, |_| Outcome::Ok(())).expect("no node was taken for down");
 }
 
 /// The section that waits there has the only connection, so nobody can ask whether the server is there.
 #[test]
-fn a_node_whose_pool_has_no_other_connection_is_not_taken_for_silent_while_a_section_waits() {
+fn a_node_does_not_count_as_silent_while_a_section_waits_on_its_only_connection() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
     let name = fresh("only_one");
-    let _first = hold_the_first(servers(), &name);
+    let _first = hold_on_first_node(servers(), &name);
     // The section looks at the node three times. On a busy machine, a tenth of the response time limit may be too short
     // to find the pool in use.
     wait_until("a section to wait for all of its time", || {
-        let quorum = nodes_of(&pools).answer_within(Duration::from_secs(5)).build().unwrap();
+        let quorum = builder_for_pools(&pools).answer_within(Duration::from_secs(5)).build().unwrap();
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(16)), |_| Outcome::Ok(()));
         outcome.is_err_and(|error| error.is_timeout())
     });
 }
 
 #[test]
-fn an_error_travels_inside_diesels_and_comes_out_as_it_was() {
+fn a_quorum_error_can_be_wrapped_in_a_diesel_error_and_converted_back() {
     let (holding, name) = (quorum(), fresh("travels"));
     let held = holding.acquire(&lock(&name)).unwrap();
     let second = lock(&name).timeout(Duration::from_millis(10));
@@ -284,10 +284,10 @@ fn an_error_travels_inside_diesels_and_comes_out_as_it_was() {
 }
 
 #[test]
-fn a_long_wait_costs_no_node() {
-    let quorum = nodes(urls(servers())).answer_within(Duration::from_secs(6)).build().unwrap();
+fn all_nodes_are_members_after_a_wait_that_outlasts_the_idle_limit() {
+    let quorum = builder_for_urls(urls(servers())).answer_within(Duration::from_secs(6)).build().unwrap();
     let name = fresh("long_wait");
-    let mut first = hold_the_first(servers(), &name);
+    let mut first = hold_on_first_node(servers(), &name);
     thread::scope(|scope| {
         let next = scope.spawn(|| {
             let guard = quorum.acquire(&lock(&name).idle_limit(Duration::from_secs(12))).unwrap();
@@ -319,7 +319,7 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 }
 
 #[test]
-fn a_closure_may_leave_its_connection_alone_for_almost_as_long_as_the_idle_limit() {
+fn a_closure_may_leave_its_connection_unused_for_most_of_the_idle_limit() {
     let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
     // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is
@@ -346,7 +346,7 @@ fn a_transaction_that_is_left_open_on_a_lost_home_is_reported() {
 }
 
 #[test]
-fn a_transaction_that_a_later_closure_ends_is_not_left_open() {
+fn a_transaction_that_a_later_closure_commits_is_not_reported_as_left_open() {
     let (quorum, name) = (quorum(), fresh("ended_later"));
     let mut guard = quorum.acquire(&lock(&name)).unwrap();
     guard.with_conn(begin).unwrap().unwrap();
@@ -360,9 +360,9 @@ fn a_transaction_that_a_later_closure_ends_is_not_left_open() {
 }
 
 #[test]
-fn what_a_closure_that_panicked_has_left_on_its_connection_reaches_no_other_user_of_the_pool() {
+fn a_panic_in_the_closure_ends_the_homes_session_so_that_the_pool_cannot_reuse_it() {
     let (name, pools) = (fresh("panic_in_transaction"), urls(servers()).map(pool_to));
-    let quorum = nodes_of(&pools).answer_within(PATIENCE).build().unwrap();
+    let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let mut session = 0;
     let section = || {
         quorum.run(&lock(&name), |conn| -> Outcome {
@@ -373,8 +373,8 @@ fn what_a_closure_that_panicked_has_left_on_its_connection_reaches_no_other_user
     };
     catch_unwind(AssertUnwindSafe(section)).expect_err("the panic");
     let list = process_list();
-    let is_there = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {session}");
-    wait_until("the session to be gone", || number(&mut connect_to(&servers()[0]), &is_there) == Some(0));
+    let count_sessions = format!("SELECT COUNT(*) AS number FROM {list} WHERE ID = {session}");
+    wait_until("the session to be gone", || number(&mut connect_to(&servers()[0]), &count_sessions) == Some(0));
     assert_free(servers(), &name);
 }
 
@@ -384,7 +384,7 @@ fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
     let urls = urls(servers());
     assert_no_hang(move || {
         let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();
-        let quorum = nodes_of(&urls.map(pool)).answer_within(PATIENCE).build().unwrap();
+        let quorum = builder_for_pools(&urls.map(pool)).answer_within(PATIENCE).build().unwrap();
         assert!(quorum.run(&unheld_lock(), failing_query).is_err());
         assert_eq!(quorum.run(&unheld_lock(), same_query), Ok(1.0));
         let under_own_hook = quorum.run(&unheld_lock(), |conn| {

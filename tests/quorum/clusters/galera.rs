@@ -16,7 +16,7 @@ use testkit::{
 
 use super::*;
 
-static CLUSTER: Shared<Cluster> = Shared::new(Cluster::start);
+static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);
 
 /// Only MariaDB has Galera. One of its releases is enough: to part a node from its cluster takes other words in another
 /// release.
@@ -29,29 +29,30 @@ fn on_galera(test: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-fn a_quorum_excludes_between_the_nodes_of_galera_what_a_named_lock_alone_does_not() {
-    on_galera(|cluster| assert_excludes_what_a_plain_lock_does_not(&cluster.nodes));
+fn a_quorum_lock_is_exclusive_across_galera_nodes_but_a_plain_named_lock_is_not() {
+    on_galera(|cluster| assert_only_quorum_lock_is_exclusive(&cluster.nodes));
 }
 
 #[test]
-fn sections_on_one_home_of_galera_never_overlap_and_what_they_write_arrives() {
+fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
     on_galera(|cluster| assert_never_overlap(&cluster.nodes, ["a", "a", "a"], "DO 0"));
 }
 
 /// A node may apply what another one has committed a moment later. "Monitoring a Galera Cluster", `wsrep_sync_wait`.
 #[test]
-fn sections_on_several_homes_of_galera_read_what_the_last_one_wrote_if_they_wait_for_it() {
+fn sections_with_different_homes_see_earlier_writes_with_wsrep_sync_wait() {
     on_galera(|cluster| assert_never_overlap(&cluster.nodes, NAMES, "SET SESSION wsrep_sync_wait = 1"));
 }
 
 #[test]
-fn a_lock_survives_the_kill_of_a_node_of_galera_and_only_the_statements_on_that_node_fail() {
+fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail() {
     on_galera(|cluster| {
-        let (quorum, on_third, name) = (quorum_of(&cluster.nodes), at_home(&cluster.nodes, "c"), fresh("killed"));
-        let table = table_on(&cluster.nodes, &cluster.nodes[0]);
+        let (quorum, on_third, name) =
+            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "c"), fresh("killed"));
+        let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         // Not asked about so soon that the loss of its home is noticed before it is used.
-        let rarely = lock(&fresh("home_killed")).idle_limit(Duration::from_secs(600));
-        let mut guard = on_third.acquire(&rarely).unwrap();
+        let rarely_checked = lock(&fresh("home_killed")).idle_limit(Duration::from_secs(600));
+        let mut guard = on_third.acquire(&rarely_checked).unwrap();
         let section = quorum.run(&lock(&name), |conn| {
             kill_9(&cluster.nodes[2]);
             Outcome::Ok(write(conn, &table, 1)?)
@@ -65,7 +66,7 @@ fn a_lock_survives_the_kill_of_a_node_of_galera_and_only_the_statements_on_that_
 
         cluster.nodes[2].start_again().unwrap();
         cluster.wait_for_all();
-        wait_until_all_are_used(&on_third);
+        wait_until_all_nodes_are_used(&on_third);
         on_third.run(&lock(&name), |conn| Outcome::Ok(write(conn, &table, 3)?)).expect("it is back");
         wait_for_rows(&cluster.nodes[0], &table, 3);
         assert_free(&cluster.nodes, &name);
@@ -74,14 +75,14 @@ fn a_lock_survives_the_kill_of_a_node_of_galera_and_only_the_statements_on_that_
 
 /// With `wsrep_sync_wait`, a statement waits until the cluster has noticed the crash, and so does the release.
 #[test]
-fn a_section_that_waits_for_galera_survives_the_crash_of_another_node_with_the_limits_of_the_guide() {
+fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_another_node() {
     on_galera(|cluster| {
         let set_sync_wait = |nodes: &[Server], value: u8| {
             let set = format!("SET GLOBAL wsrep_sync_wait = {value}");
             nodes.iter().for_each(|node| connect_to(node).batch_execute(&set).unwrap());
         };
         set_sync_wait(&cluster.nodes, 1);
-        let quorum = nodes(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
+        let quorum = builder_for_urls(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
         let section = quorum.run(&lock(&fresh("sync_wait")), |_| {
             kill_9(&cluster.nodes[2]);
             // The time of the release is this test's input.
@@ -97,10 +98,11 @@ fn a_section_that_waits_for_galera_survives_the_crash_of_another_node_with_the_l
 
 /// A node without its majority grants named locks, and nothing else: error 1047.
 #[test]
-fn a_node_that_is_parted_from_galera_is_a_member_and_as_a_home_its_statements_fail() {
+fn a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
     on_galera(|cluster| {
-        let (quorum, elsewhere, name) = (quorum_of(&cluster.nodes), at_home(&cluster.nodes, "b"), fresh("partitioned"));
-        let table = table_on(&cluster.nodes, &cluster.nodes[0]);
+        let (quorum, elsewhere, name) =
+            (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "b"), fresh("partitioned"));
+        let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
         let section = quorum.run(&unheld_lock(), |conn| {
             write(conn, &table, 1)?;
             wait_for_rows(&cluster.nodes[1], &table, 1);
@@ -123,10 +125,10 @@ fn a_node_that_is_parted_from_galera_is_a_member_and_as_a_home_its_statements_fa
 }
 
 #[test]
-fn two_stopped_nodes_of_galera_are_a_lost_lock_and_no_majority_in_time_and_used_again_later() {
+fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_again_later() {
     const TIMEOUT: Duration = Duration::from_secs(1);
     /// For a slow machine.
-    const AT_MOST: Duration = Duration::from_secs(2);
+    const MARGIN: Duration = Duration::from_secs(2);
 
     on_galera(|cluster| {
         let (quorum, name) = (quorum_of(&cluster.nodes), fresh("stopped"));
@@ -134,7 +136,7 @@ fn two_stopped_nodes_of_galera_are_a_lost_lock_and_no_majority_in_time_and_used_
         cluster.nodes[1..].iter().for_each(stop);
         let start = Instant::now();
         let lost = guard.release().expect_err("one of three");
-        assert!(start.elapsed() < ANSWER_WITHIN * 2 + AT_MOST, "{:?}", start.elapsed());
+        assert!(start.elapsed() < ANSWER_WITHIN * 2 + MARGIN, "{:?}", start.elapsed());
         let QuorumError::Lost { nodes, .. } = &lost else { panic!("{lost}") };
         assert_eq!(
             nodes.iter().map(|node| &node.state).collect::<Vec<_>>(),
@@ -143,11 +145,11 @@ fn two_stopped_nodes_of_galera_are_a_lost_lock_and_no_majority_in_time_and_used_
 
         let start = Instant::now();
         let refused = quorum.run(&lock(&name).timeout(TIMEOUT), |_| Outcome::Ok(())).expect_err("one of three");
-        assert!(start.elapsed() < TIMEOUT + ANSWER_WITHIN + AT_MOST, "{:?}", start.elapsed());
+        assert!(start.elapsed() < TIMEOUT + ANSWER_WITHIN + MARGIN, "{:?}", start.elapsed());
         assert!(matches!(refused, QuorumError::NoMajority { .. }), "{refused}");
 
         cluster.nodes[1..].iter().for_each(resume);
-        wait_until_all_are_used(&quorum);
+        wait_until_all_nodes_are_used(&quorum);
         cluster.wait_for_all();
         assert_free(&cluster.nodes, &name);
     });
@@ -155,13 +157,13 @@ fn two_stopped_nodes_of_galera_are_a_lost_lock_and_no_majority_in_time_and_used_
 
 /// A node receives the newer token of another node a moment later, and a late writer may commit on it in between.
 #[test]
-fn what_is_written_on_one_node_of_galera_after_a_check_comes_before_the_next_token_of_another() {
+fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_token() {
     const ROUNDS: u32 = 200;
     const FENCES: &str = include_str!("../../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
     const NEWEST: &str = "SELECT CAST(MAX(token) AS SIGNED) AS number FROM named_lock_fences";
 
     on_galera(|cluster| {
-        let (name, table) = (fresh("fenced"), table_on(&cluster.nodes, &cluster.nodes[0]));
+        let (name, table) = (fresh("fenced"), create_replicated_table(&cluster.nodes, &cluster.nodes[0]));
         let (mut holder, mut writer) = (connect_to(&cluster.nodes[0]), connect_to(&cluster.nodes[2]));
         holder.batch_execute(FENCES).unwrap();
         wait_for_table(&cluster.nodes, "named_lock_fences");

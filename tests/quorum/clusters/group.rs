@@ -12,7 +12,7 @@ use testkit::{
 
 use super::*;
 
-static MULTI_PRIMARY: Shared<[Server; 3]> = Shared::new(|| start_group(Mode::MultiPrimary));
+static MULTI_PRIMARY: SharedCluster<[Server; 3]> = SharedCluster::new(|| start_group(Mode::MultiPrimary));
 
 /// Only MySQL has Group Replication.
 fn on_multi_primary(test: impl FnOnce(&mut [Server; 3])) {
@@ -22,31 +22,31 @@ fn on_multi_primary(test: impl FnOnce(&mut [Server; 3])) {
 }
 
 #[test]
-fn a_quorum_excludes_between_the_members_of_a_group_what_a_named_lock_alone_does_not() {
-    on_multi_primary(|members| assert_excludes_what_a_plain_lock_does_not(members));
+fn a_quorum_lock_is_exclusive_across_a_group_but_a_plain_named_lock_is_not() {
+    on_multi_primary(|members| assert_only_quorum_lock_is_exclusive(members));
 }
 
 #[test]
-fn sections_on_one_home_of_a_group_never_overlap_and_what_they_write_arrives() {
+fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
     on_multi_primary(|members| assert_never_overlap(members, ["a", "a", "a"], "DO 0"));
 }
 
 /// A member may apply what another one has committed a moment later. "Understanding Transaction Consistency
 /// Guarantees".
 #[test]
-fn sections_on_several_homes_of_a_group_read_what_the_last_one_wrote_if_they_wait_for_it() {
+fn sections_with_different_homes_see_earlier_writes_with_consistency_before() {
     on_multi_primary(|members| {
         assert_never_overlap(members, NAMES, "SET SESSION group_replication_consistency = 'BEFORE'")
     });
 }
 
 #[test]
-fn a_section_survives_the_kill_of_one_member_of_a_group_and_not_of_two() {
+fn a_section_survives_the_crash_of_one_group_member_but_not_of_two() {
     if Product::wanted().is_mariadb() {
         return skip("MySQL");
     }
     let members = start_group(Mode::MultiPrimary);
-    let (quorum, name, table) = (quorum_of(&members), fresh("killed"), table_on(&members, &members[0]));
+    let (quorum, name, table) = (quorum_of(&members), fresh("killed"), create_replicated_table(&members, &members[0]));
     let one = quorum.run(&lock(&name), |conn| {
         kill_9(&members[2]);
         Outcome::Ok(write(conn, &table, 1)?)
@@ -77,13 +77,13 @@ fn assert_home(quorum: &TestQuorum, member: &Server, table: &str, n: u32) {
 }
 
 #[test]
-fn the_home_in_a_group_is_its_primary_and_the_new_one_after_a_switchover_and_after_a_failover() {
+fn the_home_follows_the_primary_after_a_switchover_and_after_a_failover() {
     if Product::wanted().is_mariadb() {
         return skip("MySQL");
     }
     let members = single_primary();
     let (one, other, name) = (quorum_of(&members), quorum_of(&members), fresh("primary"));
-    let table = table_on(&members, &members[1]);
+    let table = create_replicated_table(&members, &members[1]);
     assert_home(&one, &members[1], &table, 1);
 
     let section = one.run(&lock(&name), |conn| {

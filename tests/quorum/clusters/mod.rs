@@ -27,12 +27,12 @@ type Outcome<T = ()> = Result<T, QuorumError>;
 
 /// A cluster that its tests use one after the other. Each leaves it as it was; if a test fails, the next one gets
 /// another cluster.
-struct Shared<T> {
+struct SharedCluster<T> {
     cluster: Mutex<Option<T>>,
     start: fn() -> T,
 }
 
-impl<T> Shared<T> {
+impl<T> SharedCluster<T> {
     const fn new(start: fn() -> T) -> Self {
         Self { cluster: Mutex::new(None), start }
     }
@@ -46,23 +46,24 @@ impl<T> Shared<T> {
 }
 
 /// Like another process, whose closures run on this node.
-fn at_home(servers: &[Server; 3], node: &str) -> TestQuorum {
-    nodes(urls(servers)).answer_within(ANSWER_WITHIN).home(node).build().unwrap()
+fn quorum_with_home(servers: &[Server; 3], node: &str) -> TestQuorum {
+    builder_for_urls(urls(servers)).answer_within(ANSWER_WITHIN).home(node).build().unwrap()
 }
 
 /// A table that is there on all servers.
-fn table_on(servers: &[Server; 3], on: &Server) -> String {
+fn create_replicated_table(servers: &[Server; 3], writable: &Server) -> String {
     let table = fresh("written");
-    connect_to(on).batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
+    connect_to(writable).batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
     wait_for_table(servers, &table);
     table
 }
 
 fn wait_for_table(servers: &[Server; 3], table: &str) {
     for server in servers {
-        let there = format!("SELECT COUNT(*) AS number FROM information_schema.TABLES WHERE TABLE_NAME = '{table}'");
+        let count_tables =
+            format!("SELECT COUNT(*) AS number FROM information_schema.TABLES WHERE TABLE_NAME = '{table}'");
         let mut conn = connect_to(server);
-        wait_until("the table to arrive", || number(&mut conn, &there) == Some(1));
+        wait_until("the table to arrive", || number(&mut conn, &count_tables) == Some(1));
     }
 }
 
@@ -78,34 +79,34 @@ fn wait_for_rows(server: &Server, table: &str, rows: i64) {
 
 /// One session on each of two nodes gets the same lock at once. Of two quorums, one does.
 #[track_caller]
-fn assert_excludes_what_a_plain_lock_does_not(servers: &[Server; 3]) {
+fn assert_only_quorum_lock_is_exclusive(servers: &[Server; 3]) {
     assert_both_grant(&mut connect_to(&servers[0]), &mut connect_to(&servers[1]));
-    let (one, other, name) = (at_home(servers, "a"), at_home(servers, "b"), fresh("excluded"));
+    let (one, other, name) = (quorum_with_home(servers, "a"), quorum_with_home(servers, "b"), fresh("excluded"));
     let section = one.run(&lock(&name), |_| other.try_run(&lock(&name), |_| Outcome::Ok(())));
     assert_eq!(section.unwrap(), None);
     assert_free(servers, &name);
     assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), Some(()));
 }
 
-/// Sections of several processes, one for each of `homes`, each read a number and write the next one. `before` it, each
-/// says this to its session.
+/// Sections of several processes, one for each of `homes`, each read a number and write the next one. `setup_sql` it,
+/// each says this to its session.
 #[track_caller]
-fn assert_never_overlap(servers: &[Server; 3], homes: [&str; 3], before: &str) {
+fn assert_never_overlap(servers: &[Server; 3], homes: [&str; 3], setup_sql: &str) {
     const THREADS: u32 = 2;
     const ROUNDS: u32 = 5;
 
-    let (name, table, inside) = (fresh("contended"), table_on(servers, &servers[0]), AtomicU32::new(0));
+    let (name, table, inside) = (fresh("contended"), create_replicated_table(servers, &servers[0]), AtomicU32::new(0));
     connect_to(&servers[0]).batch_execute(&format!("INSERT INTO test.{table} VALUES (0)")).unwrap();
     let add_one = |conn: &mut Conn| {
         assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two at once");
-        conn.batch_execute(before)?;
+        conn.batch_execute(setup_sql)?;
         let read = number(conn, &format!("SELECT n AS number FROM test.{table}")).unwrap();
         conn.batch_execute(&format!("UPDATE test.{table} SET n = {}", read + 1))?;
         inside.fetch_sub(1, Ordering::SeqCst);
         Outcome::Ok(())
     };
     thread::scope(|scope| {
-        for quorum in homes.map(|home| at_home(servers, home)) {
+        for quorum in homes.map(|home| quorum_with_home(servers, home)) {
             for _ in 0..THREADS {
                 let (quorum, name, add_one) = (quorum.clone(), &name, &add_one);
                 scope.spawn(move || (0..ROUNDS).for_each(|_| quorum.run(&lock(name), add_one).expect("a section")));

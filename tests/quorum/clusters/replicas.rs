@@ -27,14 +27,14 @@ impl Replicated {
         let [primary, replica, promoted] = primary_and_replicas();
         connect_to(&primary).batch_execute("CREATE USER app; GRANT ALL ON test.* TO app").unwrap();
         let servers = [replica, primary, promoted];
-        let table = table_on(&servers, &servers[PRIMARY]);
+        let table = create_replicated_table(&servers, &servers[PRIMARY]);
         let urls = servers.each_ref().map(|server| server.url().replacen("root", "app", 1));
         Self { servers, urls, table }
     }
 
     /// Like another process.
     fn quorum(&self) -> TestQuorum {
-        nodes(self.urls.each_ref().map(String::as_str)).answer_within(ANSWER_WITHIN).build().unwrap()
+        builder_for_urls(self.urls.each_ref().map(String::as_str)).answer_within(ANSWER_WITHIN).build().unwrap()
     }
 
     /// Sections write, and it is the promoted server that they write to.
@@ -48,7 +48,7 @@ impl Replicated {
 
 /// A plain lock on the primary is granted by the promoted server, too, before its section ends.
 #[test]
-fn a_promotion_in_a_section_lets_nobody_else_in_before_its_end_and_the_next_one_runs_on_the_promoted_server() {
+fn a_section_stays_exclusive_during_a_promotion_and_the_next_one_runs_on_the_promoted_server() {
     let replicated = Replicated::start();
     let Replicated { servers, table, .. } = &replicated;
     let (one, other, name, plain) = (replicated.quorum(), replicated.quorum(), fresh("promotion"), fresh("plain"));
@@ -74,7 +74,7 @@ fn a_promotion_in_a_section_lets_nobody_else_in_before_its_end_and_the_next_one_
 }
 
 #[test]
-fn a_primary_that_is_killed_in_a_section_lets_nobody_else_in_before_its_end() {
+fn a_section_stays_exclusive_when_the_primary_is_killed() {
     let replicated = Replicated::start();
     let Replicated { servers, table, .. } = &replicated;
     let (one, other, name, plain) = (replicated.quorum(), replicated.quorum(), fresh("killed"), fresh("plain"));

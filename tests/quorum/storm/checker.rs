@@ -24,28 +24,28 @@ pub enum Violation {
     LateRelease(SectionId, Duration),
     /// It was told that it was exclusive, or lost, and has not run. Or the other way round.
     Impossible(Section),
-    Found(String),
+    Reported(String),
 }
 
 /// Those of these sections that began before an earlier one of them was over, each with the one that lasted longest.
 ///
 /// A section without an end counts for nothing.
 pub fn overlaps(sections: &[Section], is_exclusive: impl Fn(Outcome) -> bool) -> Vec<(Section, Section)> {
-    let stay = |section: &Section| {
+    let interval = |section: &Section| {
         let counts = section.outcome().is_some_and(&is_exclusive);
-        counts.then_some((section.began?, section.over?, *section))
+        counts.then_some((section.began?, section.closure_end?, *section))
     };
-    let mut stays: Vec<(Nanos, Nanos, Section)> = sections.iter().filter_map(stay).collect();
-    stays.sort_unstable_by_key(|(began, over, _)| (*began, *over));
+    let mut intervals: Vec<(Nanos, Nanos, Section)> = sections.iter().filter_map(interval).collect();
+    intervals.sort_unstable_by_key(|(began, closure_end, _)| (*began, *closure_end));
     let mut longest: Option<(Nanos, Section)> = None;
     let mut found = Vec::new();
-    for (began, over, section) in stays {
+    for (began, closure_end, section) in intervals {
         match longest {
             Some((until, earlier)) if began < until => found.push((earlier, section)),
             _ => {}
         }
-        if longest.is_none_or(|(until, _)| over > until) {
-            longest = Some((over, section));
+        if longest.is_none_or(|(until, _)| closure_end > until) {
+            longest = Some((closure_end, section));
         }
     }
     found
@@ -66,11 +66,11 @@ pub struct Verdict {
 }
 
 pub fn check(events: &[Event], bounds: Bounds) -> Verdict {
-    let (sections, frozen) = (sections(events), Frozen::of(events));
+    let (sections, frozen) = (sections(events), FrozenPeriods::of(events));
     let found = overlaps(&sections, Outcome::is_exclusive).into_iter();
     let mut violations: Vec<_> = found.map(|(first, second)| Violation::Overlap { first, second }).collect();
     violations.extend(events.iter().filter_map(|event| match event {
-        Event::Found { process, what } => Some(Violation::Found(format!("process {process}: {what}"))),
+        Event::Violation { process, what } => Some(Violation::Reported(format!("process {process}: {what}"))),
         _ => None,
     }));
     violations.extend(sections.iter().filter(|section| !is_possible(section)).copied().map(Violation::Impossible));
@@ -91,19 +91,19 @@ pub fn check(events: &[Event], bounds: Bounds) -> Verdict {
 }
 
 fn is_possible(section: &Section) -> bool {
-    let has_run = section.began.is_some() && section.over.is_some();
+    let has_run = section.began.is_some() && section.closure_end.is_some();
     match section.outcome() {
         None => true,
         Some(Outcome::Impossible) => false,
         Some(Outcome::Busy | Outcome::Timeout | Outcome::NoMajority) => section.began.is_none(),
-        Some(_) => has_run && section.began <= section.over,
+        Some(_) => has_run && section.began <= section.closure_end,
     }
 }
 
 /// When the processes were stopped, which is nobody's fault.
-struct Frozen(HashMap<u32, Vec<(Nanos, Nanos)>>);
+struct FrozenPeriods(HashMap<u32, Vec<(Nanos, Nanos)>>);
 
-impl Frozen {
+impl FrozenPeriods {
     fn of(events: &[Event]) -> Self {
         let mut all: HashMap<u32, Vec<(Nanos, Nanos)>> = HashMap::new();
         for event in events {
@@ -119,14 +119,15 @@ impl Frozen {
     fn times(&self, section: &Section) -> [Duration; 3] {
         let ended = section.ended.map(|(at, _)| at);
         let acquired = section.began.or(ended);
-        let acquire = acquired.map_or(0, |at| self.running(section, section.asked, at));
-        let release = section.over.zip(ended).map_or(0, |(over, at)| self.running(section, over, at));
+        let acquire = acquired.map_or(0, |at| self.running_time(section, section.requested, at));
+        let release =
+            section.closure_end.zip(ended).map_or(0, |(closure_end, at)| self.running_time(section, closure_end, at));
         [acquire, acquire.saturating_sub(section.timeout), release].map(Duration::from_nanos)
     }
 
-    fn running(&self, section: &Section, from: Nanos, to: Nanos) -> Nanos {
+    fn running_time(&self, section: &Section, from: Nanos, to: Nanos) -> Nanos {
         let stops = self.0.get(&section.id.of.process).into_iter().flatten();
-        let stopped = |(stop, go): &(Nanos, Nanos)| (*go).min(to).saturating_sub((*stop).max(from));
+        let stopped = |(stop, resume): &(Nanos, Nanos)| (*resume).min(to).saturating_sub((*stop).max(from));
         to.saturating_sub(from).saturating_sub(stops.map(stopped).sum())
     }
 }
@@ -138,7 +139,7 @@ impl fmt::Display for Violation {
             Self::LateAcquire(id, time) => write!(f, "section {id} had neither the lock nor an error for {time:?}"),
             Self::LateRelease(id, time) => write!(f, "section {id} was released only after {time:?}"),
             Self::Impossible(section) => write!(f, "no section ends like this: {section:?}"),
-            Self::Found(what) => f.write_str(what),
+            Self::Reported(what) => f.write_str(what),
         }
     }
 }

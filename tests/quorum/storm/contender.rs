@@ -19,11 +19,11 @@ use testkit::{
 };
 
 use super::history::{Event, Log, Nanos, Outcome, SectionId, Thread, now};
-use crate::fixture::{TestQuorum, nodes_of};
+use crate::fixture::{TestQuorum, builder_for_pools};
 
 /// What all contenders have in common.
 #[derive(Debug, Clone)]
-pub struct Scene {
+pub struct Config {
     pub urls: [String; 3],
     pub name: String,
     pub history: PathBuf,
@@ -35,7 +35,7 @@ pub struct Scene {
 /// between two queries, and a lost node is acquired again after two or three of them.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(2);
 
-impl Scene {
+impl Config {
     /// With pools of its own, like a process. A server that is back is found within a second.
     pub fn quorum(&self) -> TestQuorum {
         let pool = |url: &String| {
@@ -46,7 +46,7 @@ impl Scene {
                 .error_handler(Box::new(NopErrorHandler))
                 .build_unchecked(Manager::new(url))
         };
-        nodes_of(&self.urls.each_ref().map(pool)).answer_within(self.answer_within).build().expect("a quorum")
+        builder_for_pools(&self.urls.each_ref().map(pool)).answer_within(self.answer_within).build().expect("a quorum")
     }
 
     pub fn lock(&self) -> NamedLock {
@@ -55,7 +55,7 @@ impl Scene {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum How {
+enum Api {
     Run,
     TryRun,
     /// By a guard, on whose connection nothing is done.
@@ -76,7 +76,7 @@ enum Work {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    how: How,
+    api: Api,
     work: Work,
     time: Duration,
     timeout: Duration,
@@ -84,12 +84,12 @@ pub struct Plan {
 
 impl Plan {
     pub fn random() -> Self {
-        let how = match fastrand::u32(..100) {
-            0..50 => How::Run,
-            50..60 => How::TryRun,
-            60..75 => How::Release,
-            75..80 => How::Drop,
-            _ => How::WithConn,
+        let api = match fastrand::u32(..100) {
+            0..50 => Api::Run,
+            50..60 => Api::TryRun,
+            60..75 => Api::Release,
+            75..80 => Api::Drop,
+            _ => Api::WithConn,
         };
         let work = match fastrand::u32(..100) {
             0..60 => Work::Sleep,
@@ -105,14 +105,14 @@ impl Plan {
             _ => fastrand::u64(..4_000),
         });
         let timeout = Duration::from_millis(fastrand::choice([30, 500, 2_000, 3_000, 5_000]).expect("a choice"));
-        Self { how, work, time, timeout }
+        Self { api, work, time, timeout }
     }
 
     /// Nothing in it fails by itself.
-    pub fn calm() -> Self {
-        let how = fastrand::choice([How::Run, How::TryRun, How::Release, How::WithConn]).expect("a choice");
+    pub fn without_failures() -> Self {
+        let api = fastrand::choice([Api::Run, Api::TryRun, Api::Release, Api::WithConn]).expect("a choice");
         let work = fastrand::choice([Work::Sleep, Work::Query]).expect("a choice");
-        Self { how, work, time: Duration::from_millis(1), timeout: Duration::from_secs(20) }
+        Self { api, work, time: Duration::from_millis(1), timeout: Duration::from_secs(20) }
     }
 }
 
@@ -125,9 +125,9 @@ pub struct Contender {
 }
 
 impl Contender {
-    pub fn new(scene: &Scene, quorum: TestQuorum, thread: Thread) -> Self {
-        let log = Log::open(&scene.history).expect("the history");
-        Self { quorum, lock: scene.lock(), log, thread, sections: 0 }
+    pub fn new(config: &Config, quorum: TestQuorum, thread: Thread) -> Self {
+        let log = Log::open(&config.history).expect("the history");
+        Self { quorum, lock: config.lock(), log, thread, sections: 0 }
     }
 
     pub fn contend(&mut self) {
@@ -140,52 +140,52 @@ impl Contender {
     pub fn section(&mut self, plan: Plan) -> Outcome {
         self.sections += 1;
         let id = SectionId { of: self.thread, number: self.sections };
-        let timeout = if matches!(plan.how, How::TryRun) { Duration::ZERO } else { plan.timeout };
-        let stay = Stay { log: &self.log, id, over: Cell::new(None), leaves_open: Cell::new(false) };
-        self.log.write(&Event::Asked { id, at: now(), timeout: timeout.as_nanos() as Nanos });
-        let ended = catch_unwind(AssertUnwindSafe(|| self.perform(plan, &stay)));
+        let timeout = if matches!(plan.api, Api::TryRun) { Duration::ZERO } else { plan.timeout };
+        let body = SectionBody { log: &self.log, id, closure_end: Cell::new(None), leaves_open: Cell::new(false) };
+        self.log.write(&Event::Requested { id, at: now(), timeout: timeout.as_nanos() as Nanos });
+        let ended = catch_unwind(AssertUnwindSafe(|| self.perform(plan, &body)));
         let at = now();
         let outcome = ended.unwrap_or(Outcome::Panicked);
-        if stay.leaves_open.get() && outcome == Outcome::Ok {
-            self.found("its transaction was rolled back, and it was told `Ok`");
+        if body.leaves_open.get() && outcome == Outcome::Ok {
+            self.report_violation("its transaction was rolled back, and it was told `Ok`");
         }
-        self.log.write(&Event::Ended { id, at, over: stay.over.get(), outcome });
+        self.log.write(&Event::Ended { id, at, closure_end: body.closure_end.get(), outcome });
         outcome
     }
 
-    fn perform(&self, plan: Plan, stay: &Stay<'_>) -> Outcome {
+    fn perform(&self, plan: Plan, body: &SectionBody<'_>) -> Outcome {
         let lock = self.lock.clone().timeout(plan.timeout);
-        match plan.how {
-            How::Run => self.outcome(self.quorum.run(&lock, |conn| stay.spend(|| stay.work(conn, plan)))),
-            How::TryRun => match self.quorum.try_run(&lock, |conn| stay.spend(|| stay.work(conn, plan))) {
+        match plan.api {
+            Api::Run => self.outcome(self.quorum.run(&lock, |conn| body.run_timed(|| body.work(conn, plan)))),
+            Api::TryRun => match self.quorum.try_run(&lock, |conn| body.run_timed(|| body.work(conn, plan))) {
                 Ok(None) => Outcome::Busy,
                 ended => self.outcome(ended.map(drop)),
             },
-            How::Release | How::Drop | How::WithConn => match self.quorum.acquire(&lock) {
-                Ok(guard) => self.hold(guard, plan, stay),
+            Api::Release | Api::Drop | Api::WithConn => match self.quorum.acquire(&lock) {
+                Ok(guard) => self.hold(guard, plan, body),
                 Err(error) => self.outcome(Err(error.into())),
             },
         }
     }
 
     /// The release says whether the lock was held, also if the closure failed.
-    fn hold(&self, mut guard: QuorumGuard<Manager>, plan: Plan, stay: &Stay<'_>) -> Outcome {
-        stay.spend(|| match plan.how {
-            How::WithConn => {
+    fn hold(&self, mut guard: QuorumGuard<Manager>, plan: Plan, body: &SectionBody<'_>) -> Outcome {
+        body.run_timed(|| match plan.api {
+            Api::WithConn => {
                 let parts = fastrand::u32(1..=4);
                 let part = Plan { time: plan.time / parts, ..plan };
                 // The release has the last word, whatever fails here.
-                (0..parts).for_each(|_| drop(guard.with_conn(|conn| stay.work(conn, part))));
+                (0..parts).for_each(|_| drop(guard.with_conn(|conn| body.work(conn, part))));
             }
             _ => sleep(plan.time),
         });
         let is_lost = guard.is_lost();
-        if matches!(plan.how, How::Drop) {
+        if matches!(plan.api, Api::Drop) {
             return Outcome::Dropped;
         }
         let released = guard.release();
         if is_lost && released.is_ok() {
-            self.found("it knew that it was lost, and was told `Ok`");
+            self.report_violation("it knew that it was lost, and was told `Ok`");
         }
         self.outcome(released.map_err(Failed::from))
     }
@@ -199,14 +199,14 @@ impl Contender {
             Failed::Lock(QuorumError::NoMajority { .. }) => Outcome::NoMajority,
             Failed::Lock(QuorumError::Lock(NamedLockError::TransactionLeftOpen { .. })) => Outcome::LeftOpen,
             Failed::Lock(error) => {
-                self.found(&error.to_string());
+                self.report_violation(&error.to_string());
                 Outcome::Impossible
             }
         }
     }
 
-    fn found(&self, what: &str) {
-        self.log.write(&Event::Found { process: self.thread.process, what: what.to_owned() });
+    fn report_violation(&self, what: &str) {
+        self.log.write(&Event::Violation { process: self.thread.process, what: what.to_owned() });
     }
 }
 
@@ -230,20 +230,20 @@ impl From<diesel::result::Error> for Failed {
 }
 
 /// What the closure does.
-struct Stay<'a> {
+struct SectionBody<'a> {
     log: &'a Log,
     id: SectionId,
-    over: Cell<Option<Nanos>>,
+    closure_end: Cell<Option<Nanos>>,
     leaves_open: Cell<bool>,
 }
 
-impl Stay<'_> {
+impl SectionBody<'_> {
     /// Notes when it begins and when it is over.
-    fn spend<T>(&self, closure: impl FnOnce() -> T) -> T {
+    fn run_timed<T>(&self, closure: impl FnOnce() -> T) -> T {
         let began = now();
         self.log.write(&Event::Began { id: self.id, at: began });
         let value = catch_unwind(AssertUnwindSafe(closure));
-        self.over.set(Some(now()));
+        self.closure_end.set(Some(now()));
         value.unwrap_or_else(|panic| resume_unwind(panic))
     }
 

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use test_server::Server;
 use testkit::backend::DbConnection;
 
-use super::crew::Crew;
+use super::supervisor::Supervisor;
 use crate::fixture::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,7 +54,7 @@ const ROUND: [(Fault, usize); 12] = [
 
 /// The sessions that a `KILL` is for.
 #[derive(Debug, Clone, Copy)]
-enum Aim {
+enum Target {
     Holder,
     Waiter,
     Any,
@@ -65,109 +65,109 @@ pub struct FaultInjector {
     servers: Arc<[Mutex<Server>; 3]>,
     urls: [String; 3],
     name: String,
-    crew: Arc<Crew>,
+    supervisor: Arc<Supervisor>,
     /// What is left of a round.
     planned: Vec<Fault>,
     /// Those that have interrupted.
-    pub done: BTreeMap<Fault, usize>,
-    hands: Vec<JoinHandle<()>>,
+    pub injected: BTreeMap<Fault, usize>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 impl FaultInjector {
-    pub fn new(servers: Arc<[Mutex<Server>; 3]>, urls: [String; 3], name: String, crew: Arc<Crew>) -> Self {
-        let done = ROUND.iter().map(|(fault, _)| (*fault, 0)).collect();
-        Self { servers, urls, name, crew, planned: Vec::new(), done, hands: Vec::new() }
+    pub fn new(servers: Arc<[Mutex<Server>; 3]>, urls: [String; 3], name: String, supervisor: Arc<Supervisor>) -> Self {
+        let injected = ROUND.iter().map(|(fault, _)| (*fault, 0)).collect();
+        Self { servers, urls, name, supervisor, planned: Vec::new(), injected, threads: Vec::new() }
     }
 
-    pub fn has_done_each(&self) -> bool {
-        self.done.values().all(|count| *count > 0)
+    pub fn has_injected_each_fault(&self) -> bool {
+        self.injected.values().all(|count| *count > 0)
     }
 
-    pub fn interrupt(&mut self) {
+    pub fn inject_next(&mut self) {
         if self.planned.is_empty() {
             self.planned = ROUND.iter().flat_map(|(fault, count)| std::iter::repeat_n(*fault, *count)).collect();
             fastrand::shuffle(&mut self.planned);
         }
         let Some(fault) = self.planned.pop() else { return };
-        self.hands.retain(|hand| !hand.is_finished());
-        let has_interrupted = match fault {
-            Fault::KillServers(count) => self.treat(count, |server| {
+        self.threads.retain(|handle| !handle.is_finished());
+        let succeeded = match fault {
+            Fault::KillServers(count) => self.disrupt_servers(count, |server| {
                 kill_9(server);
                 thread::sleep(Duration::from_millis(fastrand::u64(..1_000)));
                 server.start_again().expect("a server that starts again");
             }),
-            Fault::StopServers(count) => self.treat(count, |server| {
+            Fault::StopServers(count) => self.disrupt_servers(count, |server| {
                 signal(server, Signal::STOP);
                 thread::sleep(Duration::from_millis(fastrand::u64(50..2_000)));
                 signal(server, Signal::CONT);
             }),
-            Fault::KillHolder(count) => self.kill(Aim::Holder, count, "KILL"),
-            Fault::KillWaiter => self.kill(Aim::Waiter, 1, "KILL"),
-            Fault::KillAny => self.kill(Aim::Any, 1, "KILL"),
+            Fault::KillHolder(count) => self.kill(Target::Holder, count, "KILL"),
+            Fault::KillWaiter => self.kill(Target::Waiter, 1, "KILL"),
+            Fault::KillAny => self.kill(Target::Any, 1, "KILL"),
             Fault::KillQuery => {
-                let aim = fastrand::choice([Aim::Holder, Aim::Waiter, Aim::Any]).expect("a choice");
-                self.kill(aim, 1, "KILL QUERY")
+                let target = fastrand::choice([Target::Holder, Target::Waiter, Target::Any]).expect("a choice");
+                self.kill(target, 1, "KILL QUERY")
             }
-            Fault::KillContender => self.crew.replace_one(),
+            Fault::KillContender => self.supervisor.replace_one(),
             Fault::FreezeContender => {
-                let (crew, time) = (self.crew.clone(), Duration::from_millis(fastrand::u64(100..5_000)));
-                self.hands.push(thread::spawn(move || crew.freeze_one(time)));
+                let (supervisor, time) = (self.supervisor.clone(), Duration::from_millis(fastrand::u64(100..5_000)));
+                self.threads.push(thread::spawn(move || supervisor.freeze_one(time)));
                 true
             }
         };
-        if has_interrupted {
-            *self.done.entry(fault).or_default() += 1;
+        if succeeded {
+            *self.injected.entry(fault).or_default() += 1;
         }
     }
 
     /// Does so to some servers at once, if so many are well. A thread does the rest.
-    fn treat(&mut self, count: usize, treatment: impl Fn(&mut Server) + Clone + Send + 'static) -> bool {
-        let nodes: Vec<usize> = self.well().into_iter().take(count).collect();
+    fn disrupt_servers(&mut self, count: usize, disrupt: impl Fn(&mut Server) + Clone + Send + 'static) -> bool {
+        let nodes: Vec<usize> = self.healthy_servers().into_iter().take(count).collect();
         if nodes.len() < count {
             return false;
         }
         for node in nodes {
-            let (servers, treatment) = (self.servers.clone(), treatment.clone());
-            self.hands.push(thread::spawn(move || treatment(&mut servers[node].lock().expect("no panic"))));
+            let (servers, disrupt) = (self.servers.clone(), disrupt.clone());
+            self.threads.push(thread::spawn(move || disrupt(&mut servers[node].lock().expect("no panic"))));
         }
         true
     }
 
     /// The servers to which nothing is done at the moment, in a random order.
-    fn well(&self) -> Vec<usize> {
-        let mut well: Vec<usize> = (0..3).filter(|node| self.servers[*node].try_lock().is_ok()).collect();
-        fastrand::shuffle(&mut well);
-        well
+    fn healthy_servers(&self) -> Vec<usize> {
+        let mut healthy: Vec<usize> = (0..3).filter(|node| self.servers[*node].try_lock().is_ok()).collect();
+        fastrand::shuffle(&mut healthy);
+        healthy
     }
 
     /// Kills such a session on each of so many servers at once, as soon as there is one on each.
-    fn kill(&self, aim: Aim, count: usize, kill: &str) -> bool {
-        const LOOKS: u32 = 20;
+    fn kill(&self, target: Target, count: usize, kill: &str) -> bool {
+        const LOOKUPS: u32 = 20;
 
         let connect = |node: usize| DbConnection::establish(&self.urls[node]).ok();
         // A server may die between two looks.
-        let mut conns: Vec<_> = self.well().into_iter().take(count).filter_map(connect).collect();
+        let mut conns: Vec<_> = self.healthy_servers().into_iter().take(count).filter_map(connect).collect();
         if conns.len() < count {
             return false;
         }
-        let mut look = || conns.iter_mut().map(|conn| self.session(conn, aim)).collect::<Option<Vec<_>>>();
-        let Some(sessions) = (0..LOOKS).find_map(|_| look()) else { return false };
+        let mut find_sessions = || conns.iter_mut().map(|conn| self.session(conn, target)).collect::<Option<Vec<_>>>();
+        let Some(sessions) = (0..LOOKUPS).find_map(|_| find_sessions()) else { return false };
         let interrupts = conns.iter_mut().zip(sessions);
         let interrupted = interrupts.map(|(conn, session)| conn.batch_execute(&format!("{kill} {session}")).is_ok());
-        interrupted.filter(|has_interrupted| *has_interrupted).count() == count
+        interrupted.filter(|succeeded| *succeeded).count() == count
     }
 
-    fn session(&self, conn: &mut DbConnection, aim: Aim) -> Option<i64> {
+    fn session(&self, conn: &mut DbConnection, target: Target) -> Option<i64> {
         #[derive(QueryableByName)]
         struct Session {
             #[diesel(sql_type = BigInt)]
             id: i64,
         }
 
-        let condition = match aim {
-            Aim::Holder => format!("ID = IS_USED_LOCK('{}')", self.name),
-            Aim::Waiter => "STATE = 'User lock'".to_owned(),
-            Aim::Any => "USER = 'root' AND ID <> CONNECTION_ID()".to_owned(),
+        let condition = match target {
+            Target::Holder => format!("ID = IS_USED_LOCK('{}')", self.name),
+            Target::Waiter => "STATE = 'User lock'".to_owned(),
+            Target::Any => "USER = 'root' AND ID <> CONNECTION_ID()".to_owned(),
         };
         let query = format!("SELECT CAST(ID AS SIGNED) AS id FROM information_schema.PROCESSLIST WHERE {condition}");
         let sessions: Vec<Session> = sql_query(query).load(conn).ok()?;
@@ -176,10 +176,10 @@ impl FaultInjector {
 
     /// Waits until all servers are up, and nobody is stopped.
     pub fn finish(self) -> BTreeMap<Fault, usize> {
-        for hand in self.hands {
-            hand.join().expect("no panic");
+        for handle in self.threads {
+            handle.join().expect("no panic");
         }
-        self.done
+        self.injected
     }
 }
 

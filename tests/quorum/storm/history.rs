@@ -64,7 +64,7 @@ impl Outcome {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    Asked {
+    Requested {
         id: SectionId,
         at: Nanos,
         timeout: Nanos,
@@ -74,11 +74,11 @@ pub enum Event {
         id: SectionId,
         at: Nanos,
     },
-    /// Its caller has its outcome. `over`: when the closure did the last thing.
+    /// Its caller has its outcome. `closure_end`: when the closure did the last thing.
     Ended {
         id: SectionId,
         at: Nanos,
-        over: Option<Nanos>,
+        closure_end: Option<Nanos>,
         outcome: Outcome,
     },
     /// Its sections have no end.
@@ -92,7 +92,7 @@ pub enum Event {
         to: Nanos,
     },
     /// A violation that was seen at once.
-    Found {
+    Violation {
         process: u32,
         what: String,
     },
@@ -134,9 +134,9 @@ impl Tail {
 }
 
 /// A file that is removed at the end.
-pub struct Scratch(tempfile::TempDir);
+pub struct TempHistory(tempfile::TempDir);
 
-impl Scratch {
+impl TempHistory {
     pub fn new() -> Self {
         Self(tempfile::tempdir().expect("a folder"))
     }
@@ -150,10 +150,10 @@ impl Scratch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Section {
     pub id: SectionId,
-    pub asked: Nanos,
+    pub requested: Nanos,
     pub timeout: Nanos,
     pub began: Option<Nanos>,
-    pub over: Option<Nanos>,
+    pub closure_end: Option<Nanos>,
     pub ended: Option<(Nanos, Outcome)>,
 }
 
@@ -167,16 +167,16 @@ pub fn sections(events: &[Event]) -> Vec<Section> {
     let mut sections = BTreeMap::new();
     for event in events {
         match *event {
-            Event::Asked { id, at, timeout } => {
-                let asked = Section { id, asked: at, timeout, began: None, over: None, ended: None };
-                assert!(sections.insert(id, asked).is_none(), "{id} twice");
+            Event::Requested { id, at, timeout } => {
+                let requested = Section { id, requested: at, timeout, began: None, closure_end: None, ended: None };
+                assert!(sections.insert(id, requested).is_none(), "{id} twice");
             }
             Event::Began { id, at } => sections.get_mut(&id).expect("it has asked").began = Some(at),
-            Event::Ended { id, at, over, outcome } => {
+            Event::Ended { id, at, closure_end, outcome } => {
                 let section: &mut Section = sections.get_mut(&id).expect("it has asked");
-                (section.over, section.ended) = (over, Some((at, outcome)));
+                (section.closure_end, section.ended) = (closure_end, Some((at, outcome)));
             }
-            Event::Killed { .. } | Event::Frozen { .. } | Event::Found { .. } => {}
+            Event::Killed { .. } | Event::Frozen { .. } | Event::Violation { .. } => {}
         }
     }
     sections.into_values().collect()
@@ -199,15 +199,15 @@ impl SectionId {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Asked { id, at, timeout } => write!(f, "asked {id} {at} {timeout}"),
+            Self::Requested { id, at, timeout } => write!(f, "asked {id} {at} {timeout}"),
             Self::Began { id, at } => write!(f, "began {id} {at}"),
-            Self::Ended { id, at, over, outcome } => {
-                let over = over.map_or_else(|| "-".to_owned(), |over| over.to_string());
-                write!(f, "ended {id} {at} {over} {}", outcome.to_possible_value().expect("a word").get_name())
+            Self::Ended { id, at, closure_end, outcome } => {
+                let closure_end = closure_end.map_or_else(|| "-".to_owned(), |closure_end| closure_end.to_string());
+                write!(f, "ended {id} {at} {closure_end} {}", outcome.to_possible_value().expect("a word").get_name())
             }
             Self::Killed { process } => write!(f, "killed {process}"),
             Self::Frozen { process, from, to } => write!(f, "frozen {process} {from} {to}"),
-            Self::Found { process, what } => write!(f, "found {process} {}", what.replace('\n', " / ")),
+            Self::Violation { process, what } => write!(f, "found {process} {}", what.replace('\n', " / ")),
         }
     }
 }
@@ -221,34 +221,34 @@ impl Event {
         let process = || words.first()?.parse().ok();
         let id = || SectionId::parse(words.first()?);
         Some(match what {
-            "asked" => Self::Asked { id: id()?, at: number(1)?, timeout: number(2)? },
+            "asked" => Self::Requested { id: id()?, at: number(1)?, timeout: number(2)? },
             "began" => Self::Began { id: id()?, at: number(1)? },
             "ended" => {
                 let outcome = Outcome::from_str(words.get(3)?, false).ok()?;
-                Self::Ended { id: id()?, at: number(1)?, over: number(2), outcome }
+                Self::Ended { id: id()?, at: number(1)?, closure_end: number(2), outcome }
             }
             "killed" => Self::Killed { process: process()? },
             "frozen" => Self::Frozen { process: process()?, from: number(1)?, to: number(2)? },
-            "found" => Self::Found { process: process()?, what: rest.split_once(' ')?.1.to_owned() },
+            "found" => Self::Violation { process: process()?, what: rest.split_once(' ')?.1.to_owned() },
             _ => return None,
         })
     }
 }
 
 #[test]
-fn what_is_written_is_read() {
-    let scratch = Scratch::new();
-    let log = Log::open(&scratch.path()).unwrap();
-    let mut tail = Tail::of(&scratch.path()).unwrap();
+fn events_are_read_back_unchanged_once_their_line_is_complete() {
+    let temp_history = TempHistory::new();
+    let log = Log::open(&temp_history.path()).unwrap();
+    let mut tail = Tail::of(&temp_history.path()).unwrap();
     let id = SectionId { of: Thread { process: 70_000, thread: 2 }, number: 3 };
     let events = [
-        Event::Asked { id, at: 1, timeout: 2 },
+        Event::Requested { id, at: 1, timeout: 2 },
         Event::Began { id, at: u64::MAX },
-        Event::Ended { id, at: 3, over: Some(2), outcome: Outcome::LeftOpen },
-        Event::Ended { id, at: 3, over: None, outcome: Outcome::NoMajority },
+        Event::Ended { id, at: 3, closure_end: Some(2), outcome: Outcome::LeftOpen },
+        Event::Ended { id, at: 3, closure_end: None, outcome: Outcome::NoMajority },
         Event::Killed { process: 4 },
         Event::Frozen { process: 4, from: 5, to: 6 },
-        Event::Found { process: 4, what: "two words / and more".into() },
+        Event::Violation { process: 4, what: "two words / and more".into() },
     ];
     for event in &events {
         log.write(event);

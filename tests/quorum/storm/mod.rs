@@ -7,11 +7,11 @@
 mod checker;
 mod checker_tests;
 mod contender;
-mod crew;
 mod fault_injector;
 mod history;
+mod progress;
 mod report;
-mod watch;
+mod supervisor;
 
 use std::{
     env,
@@ -26,25 +26,25 @@ use testkit::world::{PATIENCE, SOON, fresh, wait_until};
 
 use self::{
     checker::{Bounds, Violation, check},
-    contender::{IDLE_LIMIT, Scene},
-    crew::Crew,
+    contender::{Config, IDLE_LIMIT},
     fault_injector::FaultInjector,
-    history::{Event, Log, Outcome, Scratch, SectionId, Thread, now},
+    history::{Event, Log, Outcome, SectionId, TempHistory, Thread, now},
+    progress::Progress,
     report::Report,
-    watch::Watch,
+    supervisor::Supervisor,
 };
 use crate::fixture::*;
 
 /// Less than servers are stopped for.
-const WITHIN: Duration = Duration::from_millis(300);
+const STORM_ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
 /// Other programs have the processors, too, and each thread may have to wait for them several times.
-const LOAD: Duration = Duration::from_secs(20);
+const LOAD_MARGIN: Duration = Duration::from_secs(20);
 
 /// As `Quorum` promises.
 const BOUNDS: Bounds = Bounds {
-    acquire: WITHIN.saturating_mul(8).saturating_add(LOAD),
-    release: WITHIN.saturating_mul(3).saturating_add(LOAD),
+    acquire: STORM_ANSWER_WITHIN.saturating_mul(8).saturating_add(LOAD_MARGIN),
+    release: STORM_ANSWER_WITHIN.saturating_mul(3).saturating_add(LOAD_MARGIN),
 };
 
 /// `QUORUM_STORM=20000` makes a long run.
@@ -53,7 +53,7 @@ fn ok_wanted() -> Option<usize> {
 }
 
 #[test]
-fn in_a_storm_no_two_sections_that_are_told_ok_overlap() {
+fn sections_that_return_ok_never_overlap_under_random_faults() {
     let long = ok_wanted();
     let report = storm(long.unwrap_or(150));
     println!("{report}");
@@ -61,7 +61,7 @@ fn in_a_storm_no_two_sections_that_are_told_ok_overlap() {
         println!("{violation}");
     }
     assert_eq!(report.verdict.violations.len(), 0);
-    assert!(report.was_a_storm, "no section was `Lost`, or there was no fault of some kind");
+    assert!(report.had_all_faults_and_a_loss, "no section was `Lost`, or there was no fault of some kind");
     if long.is_some() {
         assert!(report.killed_in_closure() > 0, "no client was killed in its closure");
         assert!(report.verdict.overlaps_if_lost_counts > 0, "a majority at the grant would have been enough");
@@ -71,102 +71,106 @@ fn in_a_storm_no_two_sections_that_are_told_ok_overlap() {
 /// Until so many sections were `Ok`, one was `Lost`, and there was each fault; or until it is clear that there will be
 /// no such storm.
 fn storm(ok: usize) -> Report {
-    const PACE: Duration = Duration::from_millis(200);
+    const MEAN_FAULT_INTERVAL: Duration = Duration::from_millis(200);
 
-    let servers = start_three();
+    let servers = start_three_servers();
     let server = format!("{:?} {}", servers[0].product(), servers[0].version());
-    let scratch = Scratch::new();
-    let scene = Scene {
+    let temp_history = TempHistory::new();
+    let config = Config {
         urls: urls(&servers).map(str::to_owned),
         name: fresh("storm"),
-        history: scratch.path(),
-        answer_within: WITHIN,
+        history: temp_history.path(),
+        answer_within: STORM_ANSWER_WITHIN,
         idle_limit: IDLE_LIMIT,
     };
     let servers = Arc::new(servers.map(Mutex::new));
-    let (crew, start) = (Arc::new(Crew::start(&scene)), Instant::now());
-    let mut watch = Watch::of(&scene.history);
-    let mut fault_injector = FaultInjector::new(servers.clone(), scene.urls.clone(), scene.name.clone(), crew.clone());
+    let (supervisor, start) = (Arc::new(Supervisor::start(&config)), Instant::now());
+    let mut progress = Progress::of(&config.history);
+    let mut fault_injector =
+        FaultInjector::new(servers.clone(), config.urls.clone(), config.name.clone(), supervisor.clone());
     let mut shown = 0;
-    while watch.ok < ok || (watch.ok < 100 * ok && (watch.lost == 0 || !fault_injector.has_done_each())) {
-        sleep(PACE.mul_f64(2.0 * fastrand::f64()));
-        fault_injector.interrupt();
-        watch.look();
-        if watch.ok >= shown + 1_000 {
-            shown = watch.ok;
+    while progress.ok < ok
+        || (progress.ok < 100 * ok && (progress.lost == 0 || !fault_injector.has_injected_each_fault()))
+    {
+        sleep(MEAN_FAULT_INTERVAL.mul_f64(2.0 * fastrand::f64()));
+        fault_injector.inject_next();
+        progress.poll();
+        if progress.ok >= shown + 1_000 {
+            shown = progress.ok;
             println!("{shown} Ok after {:.0?}", start.elapsed());
         }
     }
-    let was_a_storm = watch.lost > 0 && fault_injector.has_done_each();
+    let had_all_faults_and_a_loss = progress.lost > 0 && fault_injector.has_injected_each_fault();
     let (time, faults) = (start.elapsed(), fault_injector.finish());
-    crew.stop();
-    while !crew.has_stopped() {
-        sleep(WITHIN);
-        watch.look();
+    supervisor.stop();
+    while !supervisor.has_stopped() {
+        sleep(STORM_ANSWER_WITHIN);
+        progress.poll();
     }
-    let crew = Arc::into_inner(crew).expect("nobody else has it");
-    let quorums = crew.end();
+    let supervisor = Arc::into_inner(supervisor).expect("nobody else has it");
+    let quorums = supervisor.finish();
     let ended = Instant::now();
     let servers: [Server; 3] =
         Arc::into_inner(servers).expect("nobody else has them").map(|server| server.into_inner().expect("no panic"));
-    wait_until("the lock to be free on all nodes", || holders(&servers, &scene.name) == [None; 3]);
+    wait_until("the lock to be free on all nodes", || holders(&servers, &config.name) == [None; 3]);
     let free_after = ended.elapsed();
-    assert!(free_after < IDLE_LIMIT + LOAD, "it was held for {free_after:?}, by nobody");
+    assert!(free_after < IDLE_LIMIT + LOAD_MARGIN, "it was held for {free_after:?}, by nobody");
     for quorum in &quorums {
         // Whatever it has seen of its nodes, it finds out that they are back.
-        wait_until_all_are_used(quorum);
-        drop(quorum.acquire(&scene.lock().timeout(PATIENCE)).expect("nobody else wants it"));
+        wait_until_all_nodes_are_used(quorum);
+        drop(quorum.acquire(&config.lock().timeout(PATIENCE)).expect("nobody else wants it"));
     }
-    assert_free(&servers, &scene.name);
-    watch.look();
-    Report { server, time, faults, was_a_storm, verdict: check(&watch.events, BOUNDS), free_after }
+    assert_free(&servers, &config.name);
+    progress.poll();
+    Report { server, time, faults, had_all_faults_and_a_loss, verdict: check(&progress.events, BOUNDS), free_after }
 }
 
 /// A section that is told `Lost`, beside one that is told `Ok`: what nobody would know without the confirmation at the
 /// end.
 #[test]
-fn a_majority_at_the_grant_is_not_enough() {
-    let (name, scratch) = (fresh("at_the_grant"), Scratch::new());
-    let log = Log::open(&scratch.path()).unwrap();
+fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost() {
+    let (name, temp_history) = (fresh("at_the_grant"), TempHistory::new());
+    let log = Log::open(&temp_history.path()).unwrap();
     let [first, second] = [1, 2].map(|process| SectionId { of: Thread { process, thread: 0 }, number: 1 });
-    let asked = |id| log.write(&Event::Asked { id, at: now(), timeout: SOON.as_nanos() as u64 });
+    let requested = |id| log.write(&Event::Requested { id, at: now(), timeout: SOON.as_nanos() as u64 });
     let began = |id| log.write(&Event::Began { id, at: now() });
-    let ended = |id, over, outcome| log.write(&Event::Ended { id, at: now(), over: Some(over), outcome });
+    let ended =
+        |id, closure_end, outcome| log.write(&Event::Ended { id, at: now(), closure_end: Some(closure_end), outcome });
     let other = quorum();
 
-    asked(first);
-    let mut over = 0;
+    requested(first);
+    let mut closure_end = 0;
     let lost = quorum().run(&lock(&name), |_| {
         began(first);
         let held = holders(servers(), &name);
         for node in [0, 2] {
             kill_session(&servers()[node], held[node].expect("a holder"));
         }
-        asked(second);
-        let mut over_inside = 0;
+        requested(second);
+        let mut second_closure_end = 0;
         other.run(&lock(&name), |_| {
             began(second);
-            over_inside = now();
+            second_closure_end = now();
             Ok::<_, QuorumError>(())
         })?;
-        ended(second, over_inside, Outcome::Ok);
-        over = now();
+        ended(second, second_closure_end, Outcome::Ok);
+        closure_end = now();
         Ok(())
     });
     assert!(matches!(lost, Err(QuorumError::Lost { .. })), "{lost:?}");
-    ended(first, over, Outcome::Lost);
+    ended(first, closure_end, Outcome::Lost);
 
-    let mut watch = Watch::of(&scratch.path());
-    watch.look();
+    let mut progress = Progress::of(&temp_history.path());
+    progress.poll();
     let bounds = Bounds { acquire: SOON, release: SOON };
-    let verdict = check(&watch.events, bounds);
+    let verdict = check(&progress.events, bounds);
     assert_eq!((verdict.violations, verdict.overlaps_if_lost_counts), (vec![], 1));
-    let told_ok = |event: &Event| match *event {
-        Event::Ended { id, at, over, .. } => Event::Ended { id, at, over, outcome: Outcome::Ok },
+    let with_outcome_ok = |event: &Event| match *event {
+        Event::Ended { id, at, closure_end, .. } => Event::Ended { id, at, closure_end, outcome: Outcome::Ok },
         ref event => event.clone(),
     };
-    let mutant: Vec<_> = watch.events.iter().map(told_ok).collect();
-    let violations = check(&mutant, bounds).violations;
+    let all_ok: Vec<_> = progress.events.iter().map(with_outcome_ok).collect();
+    let violations = check(&all_ok, bounds).violations;
     assert!(matches!(violations[..], [Violation::Overlap { .. }]), "{violations:?}");
     assert_free(servers(), &name);
 }

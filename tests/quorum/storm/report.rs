@@ -13,7 +13,7 @@ pub struct Report {
     pub time: Duration,
     pub faults: BTreeMap<Fault, usize>,
     /// Whether a section was `Lost`, and there was each fault.
-    pub was_a_storm: bool,
+    pub had_all_faults_and_a_loss: bool,
     pub verdict: Verdict,
     /// How long after the last contender the lock was free on all nodes.
     pub free_after: Duration,
@@ -34,8 +34,8 @@ impl Report {
 
     /// How many clients were killed in the middle of the closure.
     pub fn killed_in_closure(&self) -> usize {
-        let is_cut = |section: &&Section| section.began.is_some() && section.ended.is_none();
-        self.verdict.sections.iter().filter(is_cut).count()
+        let is_unfinished = |section: &&Section| section.began.is_some() && section.ended.is_none();
+        self.verdict.sections.iter().filter(is_unfinished).count()
     }
 }
 

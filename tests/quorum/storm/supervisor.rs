@@ -19,42 +19,43 @@ use testkit::{
 };
 
 use super::{
-    contender::{Contender, IDLE_LIMIT, Plan, Scene},
-    history::{Event, Log, Outcome, Scratch, Tail, Thread, now, sections},
+    contender::{Config, Contender, IDLE_LIMIT, Plan},
+    history::{Event, Log, Outcome, Tail, TempHistory, Thread, now, sections},
 };
 use crate::fixture::{TestQuorum, holders, servers, urls};
 
 const THREADS: u32 = 4;
 const PROCESSES: u32 = 3;
 /// Of each process. They share a quorum, and its queue.
-const THREADS_OF_PROCESS: u32 = 2;
+const THREADS_PER_CHILD: u32 = 2;
 
 /// A process starts this test, and so becomes a contender.
-const CHILD: [&str; 3] = ["--exact", "storm::crew::a_contender_alone_ends_all_its_sections_well", "--nocapture"];
+const CHILD_ARGUMENTS: [&str; 3] =
+    ["--exact", "storm::supervisor::all_sections_of_a_single_contender_return_ok_without_faults", "--nocapture"];
 
-pub struct Crew {
-    scene: Scene,
+pub struct Supervisor {
+    config: Config,
     log: Log,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<TestQuorum>>,
-    children: Vec<Mutex<Member>>,
+    children: Vec<Mutex<ChildProcess>>,
     /// The number of the next process. A thread of this one counts as one, too.
-    next: AtomicU32,
+    next_process: AtomicU32,
 }
 
-struct Member {
+struct ChildProcess {
     process: u32,
     child: Child,
 }
 
-impl Crew {
-    pub fn start(scene: &Scene) -> Self {
-        let log = Log::open(&scene.history).expect("the history");
+impl Supervisor {
+    pub fn start(config: &Config) -> Self {
+        let log = Log::open(&config.history).expect("the history");
         let stop = Arc::new(AtomicBool::new(false));
         let contend = |process| {
-            let (scene, stop) = (scene.clone(), stop.clone());
+            let (config, stop) = (config.clone(), stop.clone());
             thread::spawn(move || {
-                let mut contender = Contender::new(&scene, scene.quorum(), Thread { process, thread: 0 });
+                let mut contender = Contender::new(&config, config.quorum(), Thread { process, thread: 0 });
                 while !stop.load(Ordering::Relaxed) {
                     contender.contend();
                 }
@@ -62,25 +63,25 @@ impl Crew {
             })
         };
         let threads = (0..THREADS).map(contend).collect();
-        let member = |process| Mutex::new(Member { process, child: start_child(scene, process) });
-        let children = (THREADS..THREADS + PROCESSES).map(member).collect();
-        Self { scene: scene.clone(), log, stop, threads, children, next: AtomicU32::new(THREADS + PROCESSES) }
+        let child_process = |process| Mutex::new(ChildProcess { process, child: start_child(config, process) });
+        let children = (THREADS..THREADS + PROCESSES).map(child_process).collect();
+        Self { config: config.clone(), log, stop, threads, children, next_process: AtomicU32::new(THREADS + PROCESSES) }
     }
 
     /// `kill -9` of a process, whatever it does, and a new one in its place. Returns whether one could be had.
     pub fn replace_one(&self) -> bool {
-        let Ok(mut member) = self.one().try_lock() else { return false };
-        let process = self.next.fetch_add(1, Ordering::Relaxed);
-        let new = Member { process, child: start_child(&self.scene, process) };
-        self.kill(std::mem::replace(&mut member, new));
+        let Ok(mut child_process) = self.random_child().try_lock() else { return false };
+        let process = self.next_process.fetch_add(1, Ordering::Relaxed);
+        let new = ChildProcess { process, child: start_child(&self.config, process) };
+        self.kill(std::mem::replace(&mut child_process, new));
         true
     }
 
-    fn one(&self) -> &Mutex<Member> {
+    fn random_child(&self) -> &Mutex<ChildProcess> {
         &self.children[fastrand::usize(..self.children.len())]
     }
 
-    fn kill(&self, Member { process, child }: Member) {
+    fn kill(&self, ChildProcess { process, child }: ChildProcess) {
         let status = child.kill();
         assert_eq!(status.signal(), Some(Signal::KILL.as_raw()), "process {process} ended by itself: {status}");
         self.log.write(&Event::Killed { process });
@@ -88,13 +89,13 @@ impl Crew {
 
     /// `SIGSTOP` of a process, and `SIGCONT` after this time.
     pub fn freeze_one(&self, time: Duration) {
-        let Ok(member) = self.one().try_lock() else { return };
+        let Ok(child_process) = self.random_child().try_lock() else { return };
         let from = now();
-        member.signal(Signal::STOP);
+        child_process.signal(Signal::STOP);
         thread::sleep(time);
-        member.signal(Signal::CONT);
+        child_process.signal(Signal::CONT);
         // It may not run at once.
-        self.log.write(&Event::Frozen { process: member.process, from, to: now() });
+        self.log.write(&Event::Frozen { process: child_process.process, from, to: now() });
     }
 
     pub fn stop(&self) {
@@ -107,33 +108,33 @@ impl Crew {
     }
 
     /// Kills the processes, and returns the quorums of the threads, with all that they have been through.
-    pub fn end(mut self) -> Vec<TestQuorum> {
-        for member in std::mem::take(&mut self.children) {
-            self.kill(member.into_inner().expect("no panic"));
+    pub fn finish(mut self) -> Vec<TestQuorum> {
+        for child_process in std::mem::take(&mut self.children) {
+            self.kill(child_process.into_inner().expect("no panic"));
         }
         self.threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     }
 }
 
-impl Member {
+impl ChildProcess {
     fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.child.id() as i32).expect("a process id");
         kill_process(pid, signal).expect("a process that lives");
     }
 }
 
-fn start_child(scene: &Scene, process: u32) -> Child {
-    let [a, b, c] = &scene.urls;
-    let history = scene.history.to_str().expect("text");
-    let within = scene.answer_within.as_millis().to_string();
-    Child::start(&[a, b, c, &scene.name, history, &within, &process.to_string()], &CHILD)
+fn start_child(config: &Config, process: u32) -> Child {
+    let [a, b, c] = &config.urls;
+    let history = config.history.to_str().expect("text");
+    let within = config.answer_within.as_millis().to_string();
+    Child::start(&[a, b, c, &config.name, history, &within, &process.to_string()], &CHILD_ARGUMENTS)
 }
 
 /// The part of a contender, if this process is one. It ends by `kill -9`.
-fn be_a_contender() -> Option<()> {
+fn contend_if_child() -> Option<()> {
     let arguments = child::arguments()?;
     let [a, b, c, name, history, within, process] = &arguments[..] else { panic!("seven arguments: {arguments:?}") };
-    let scene = Scene {
+    let config = Config {
         urls: [a, b, c].map(Clone::clone),
         name: name.clone(),
         history: history.into(),
@@ -141,16 +142,16 @@ fn be_a_contender() -> Option<()> {
         idle_limit: IDLE_LIMIT,
     };
     let process = process.parse().expect("a number");
-    let log = Log::open(&scene.history).expect("the history");
+    let log = Log::open(&config.history).expect("the history");
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        log.write(&Event::Found { process, what: panic.to_string() });
+        log.write(&Event::Violation { process, what: panic.to_string() });
         print(panic);
     }));
-    let quorum = scene.quorum();
+    let quorum = config.quorum();
     thread::scope(|scope| {
-        for thread in 0..THREADS_OF_PROCESS {
-            let mut contender = Contender::new(&scene, quorum.clone(), Thread { process, thread });
+        for thread in 0..THREADS_PER_CHILD {
+            let mut contender = Contender::new(&config, quorum.clone(), Thread { process, thread });
             scope.spawn(move || {
                 loop {
                     contender.contend();
@@ -162,25 +163,25 @@ fn be_a_contender() -> Option<()> {
 }
 
 #[test]
-fn a_contender_alone_ends_all_its_sections_well() {
-    if be_a_contender().is_some() {
+fn all_sections_of_a_single_contender_return_ok_without_faults() {
+    if contend_if_child().is_some() {
         return;
     }
-    let scratch = Scratch::new();
-    let scene = Scene {
+    let temp_history = TempHistory::new();
+    let config = Config {
         urls: urls(servers()).map(str::to_owned),
         name: testkit::world::fresh("contender"),
-        history: scratch.path(),
+        history: temp_history.path(),
         answer_within: PATIENCE,
         idle_limit: PATIENCE,
     };
-    let mut contender = Contender::new(&scene, scene.quorum(), Thread { process: 0, thread: 0 });
+    let mut contender = Contender::new(&config, config.quorum(), Thread { process: 0, thread: 0 });
     for _ in 0..20 {
-        assert_eq!(contender.section(Plan::calm()), Outcome::Ok);
+        assert_eq!(contender.section(Plan::without_failures()), Outcome::Ok);
         // The next one may not wait.
-        wait_until("the lock to be free everywhere", || holders(servers(), &scene.name) == [None; 3]);
+        wait_until("the lock to be free everywhere", || holders(servers(), &config.name) == [None; 3]);
     }
-    let sections = sections(&Tail::of(&scene.history).unwrap().read());
+    let sections = sections(&Tail::of(&config.history).unwrap().read());
     assert_eq!(sections.len(), 20);
     assert!(sections.iter().all(|section| section.outcome() == Some(Outcome::Ok)), "{sections:#?}");
 }

@@ -6,9 +6,9 @@ use super::history::{Event, Nanos, Outcome, Tail, Thread, now};
 
 /// A section that takes longer than this beyond its timeout has hung. In so long a time, some section is `Ok`, although
 /// two servers may be down for two minutes: on a busy machine, that is the time of a start.
-const HANGS: Duration = Duration::from_secs(180);
+const HANG_LIMIT: Duration = Duration::from_secs(180);
 
-pub struct Watch {
+pub struct Progress {
     tail: Tail,
     pub events: Vec<Event>,
     pub ok: usize,
@@ -18,7 +18,7 @@ pub struct Watch {
     busy: HashMap<Thread, (Event, Nanos)>,
 }
 
-impl Watch {
+impl Progress {
     pub fn of(history: &Path) -> Self {
         let tail = Tail::of(history).expect("the history");
         Self { tail, events: Vec::new(), ok: 0, lost: 0, last_ok: now(), busy: HashMap::new() }
@@ -27,22 +27,25 @@ impl Watch {
     /// Reads what is new.
     ///
     /// Panics if a section hangs, or if too long no section was `Ok`.
-    pub fn look(&mut self) {
+    pub fn poll(&mut self) {
         for event in self.tail.read() {
-            self.note(&event);
+            self.record(&event);
             self.events.push(event);
         }
         let now = now();
         if let Some((event, _)) = self.busy.values().find(|(_, until)| *until < now) {
-            panic!("a section hangs; the last that it did was, {HANGS:?} ago: {event}");
+            panic!("a section hangs; the last that it did was, {HANG_LIMIT:?} ago: {event}");
         }
-        assert!(now < self.last_ok + HANGS.as_nanos() as Nanos, "no section was `Ok` for {HANGS:?}: all hang");
+        assert!(
+            now < self.last_ok + HANG_LIMIT.as_nanos() as Nanos,
+            "no section was `Ok` for {HANG_LIMIT:?}: all hang"
+        );
     }
 
-    fn note(&mut self, event: &Event) {
-        let until = |at| at + HANGS.as_nanos() as Nanos;
+    fn record(&mut self, event: &Event) {
+        let until = |at| at + HANG_LIMIT.as_nanos() as Nanos;
         match *event {
-            Event::Asked { id, at, timeout } => {
+            Event::Requested { id, at, timeout } => {
                 self.busy.insert(id.of, (event.clone(), until(at) + timeout));
             }
             Event::Began { id, at } => {
@@ -57,7 +60,7 @@ impl Watch {
                 }
             }
             Event::Killed { process } => self.busy.retain(|thread, _| thread.process != process),
-            Event::Frozen { .. } | Event::Found { .. } => {}
+            Event::Frozen { .. } | Event::Violation { .. } => {}
         }
     }
 }
