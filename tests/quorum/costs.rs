@@ -1,4 +1,4 @@
-//! What a section costs, counted by the servers.
+//! Tests how many round trips and temporary tables a section needs, according to the servers' status counters.
 
 use diesel::r2d2::{Builder, Pool};
 use diesel_named_lock::{
@@ -12,8 +12,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// The checkout's test, the server's identity, setting the idle limit, the acquire, the release, and restoring the
-/// limit.
+/// The six round trips are the pool's connection test, reading the server's identity, setting the idle limit,
+/// acquiring, releasing, and restoring the timeouts.
 #[test]
 fn an_uncontended_section_takes_six_round_trips_on_each_node_and_prepares_no_statement() {
     assert_round_trips(6, Pool::builder, Ok(()));
@@ -30,7 +30,8 @@ fn pools_that_already_have_the_idle_limit_save_two_round_trips() {
     assert_round_trips(4, || Pool::builder().connection_customizer(Box::new(limit)), Ok(()));
 }
 
-/// A temporary table would reveal a query of `information_schema`, which slows each section down on MariaDB.
+/// A query of `information_schema` would slow down each section on MariaDB. This test detects such a query by the
+/// temporary table that it creates.
 #[test]
 fn a_section_makes_no_temporary_table() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap());
@@ -59,7 +60,7 @@ fn assert_round_trips(expected: i64, builder: impl Fn() -> Builder<Manager>, res
     section();
     let third = read_counts();
     for node in 0..NAMES.len() {
-        // What the counting itself adds is the same each time.
+        // Reading the counters also increases them. Subtract that overhead, which is `second - first`.
         let added = |which: fn(&(i64, i64)) -> i64| {
             let [first, second, third] = [first, second, third].map(|counts| which(&counts[node]));
             third - second - (second - first)

@@ -1,4 +1,4 @@
-//! Three servers, and quorums over them.
+//! Starts three servers, builds quorums on them, and inspects their locks.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -21,22 +21,23 @@ use testkit::{
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// For quorums with nodes that are silent or down, which are waited for. On a busy machine, healthy nodes respond
-/// within it.
+/// The response time limit for tests that have to wait until a silent or dead node times out. It is long enough for a
+/// healthy node to respond on a busy machine.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// For tests that outlast the idle limit. A healthy node may be late by a third of it before it counts as lost.
+/// The idle limit for tests that have to run for longer than that limit. A node counts as lost if its periodic check is
+/// late by a third of the limit, so this value allows a delay of [`ANSWER_WITHIN`].
 pub const SHORT_IDLE_LIMIT: Duration = ANSWER_WITHIN.saturating_mul(3);
 
 pub type TestQuorum = Quorum<Manager>;
 
-/// Servers that only get healthy treatment, for all tests of this program.
+/// Returns the three servers that all tests share. A test must not stop, kill or reconfigure them.
 pub fn servers() -> &'static [Server; 3] {
     static SERVERS: LazyLock<[Server; 3]> = LazyLock::new(start_three_servers);
     &SERVERS
 }
 
-/// Servers of a test's own, to be hurt.
+/// Starts three servers for a single test, which may stop, kill or reconfigure them.
 pub fn start_three_servers() -> [Server; 3] {
     side_by_side(|_| start(&[]))
 }
@@ -50,27 +51,27 @@ pub fn pool_builder() -> Builder<Manager> {
     Pool::builder().max_size(8).min_idle(Some(0)).connection_timeout(SOON)
 }
 
-/// The nodes `a`, `b` and `c`, to be built.
+/// Returns a quorum builder with the nodes `a`, `b` and `c`, each with a new pool.
 pub fn builder_for_urls(urls: [&str; 3]) -> QuorumBuilder<Manager> {
     builder_for_pools(&urls.map(pool_to))
 }
 
-/// The same, over these pools.
 pub fn builder_for_pools(pools: &[Pool<Manager>; 3]) -> QuorumBuilder<Manager> {
     NAMES.iter().zip(pools).fold(Quorum::builder(), |builder, (name, pool)| builder.node(*name, pool.clone()))
 }
 
-/// Like another process: with pools and a queue of its own.
+/// Builds a quorum with its own pools and its own queue, so that it behaves like a separate client process.
 pub fn quorum_of(servers: &[Server; 3]) -> TestQuorum {
     builder_for_urls(urls(servers)).answer_within(ANSWER_WITHIN).build().unwrap()
 }
 
-/// Leaves no node out because it is late, so the test must not need it to give up on one.
+/// Builds a quorum whose response time limit is so long that it never skips a slow node. Don't use it in a test that
+/// needs a node to time out.
 pub fn patient_quorum_of(servers: &[Server; 3]) -> TestQuorum {
     builder_for_urls(urls(servers)).answer_within(PATIENCE).build().unwrap()
 }
 
-/// A patient quorum over the shared servers.
+/// Builds a new quorum on the shared servers, with a very long response time limit.
 pub fn quorum() -> TestQuorum {
     patient_quorum_of(servers())
 }
@@ -83,27 +84,27 @@ pub fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(PATIENCE)
 }
 
-/// For a section that is to hold all nodes, or a certain one. A section does not wait for confirmations that it does
-/// not need, so a node may hold its lock for a moment longer.
+/// Returns a lock with a new name, which is therefore free on every node. A lock that was just used may still be held
+/// on one node, because a release does not wait for confirmations that it does not need.
 pub fn unheld_lock() -> NamedLock {
     lock(&fresh("unheld"))
 }
 
-/// A session that holds the lock on the first node, where sections wait for it. They find the other nodes free.
+/// Acquires the lock on the first node only, and returns the holding connection. Sections will wait on that node.
 pub fn hold_on_first_node(servers: &[Server; 3], name: &str) -> DbConnection {
     let mut conn = connect_to(&servers[0]);
     assert_eq!(get_lock(&mut conn, name, 0), Some(1), "{name} is free at first");
     conn
 }
 
-/// The session that holds the lock on each server.
+/// Returns the ID of the session that holds the lock on each server.
 pub fn holders(servers: &[Server; 3], name: &str) -> [Option<u64>; 3] {
     let holder = format!("SELECT CAST(IS_USED_LOCK('{name}') AS SIGNED) AS number");
     servers.each_ref().map(|server| number(&mut connect_to(server), &holder).map(|id| id as u64))
 }
 
-/// The lock can be had on each server: at once, or in a moment if the end of the section did not wait for a
-/// confirmation that it did not need.
+/// Asserts that the lock can be acquired on each server. This first waits for the lock to become free, because a
+/// section may return before the last node has released the lock.
 #[track_caller]
 pub fn assert_free(servers: &[Server; 3], name: &str) {
     wait_until(&format!("{name} to be free everywhere"), || holders(servers, name) == [None; 3]);
@@ -118,14 +119,13 @@ pub fn kill_session(server: &Server, session: u64) {
     connect_to(server).batch_execute(&format!("KILL {session}")).expect("KILL");
 }
 
-/// Whether the session waits for a named lock.
 pub fn waits_for_lock(server: &Server, session: u64) -> bool {
     let list = process_list();
     let waits = format!("SELECT COUNT(*) AS number FROM {list} WHERE STATE = 'User lock' AND ID = {session}");
     number(&mut connect_to(server), &waits) == Some(1)
 }
 
-/// Until a section holds its lock on all nodes, to its end.
+/// Acquires and releases a lock repeatedly, until all three nodes are members and the release succeeds.
 #[track_caller]
 pub fn wait_until_all_nodes_are_used(quorum: &TestQuorum) {
     let lock = unheld_lock();

@@ -1,4 +1,4 @@
-//! The home: whose connection the closure gets, also after another server was promoted.
+//! Tests how a quorum chooses and monitors the *home*, the node whose connection the closure uses.
 
 use std::{
     thread,
@@ -22,7 +22,7 @@ use crate::fixture::*;
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 
-/// Servers of which only the first can be written to, and their ports.
+/// Starts three servers, of which only the first is writable. Also returns their ports.
 fn primary_and_two_read_only_servers() -> ([Server; 3], [Option<i64>; 3]) {
     let servers = start_three_servers();
     servers[1..].iter().for_each(|server| set_read_only(server, "ON"));
@@ -30,13 +30,14 @@ fn primary_and_two_read_only_servers() -> ([Server; 3], [Option<i64>; 3]) {
     (servers, ports)
 }
 
-/// From now on, only the third can be written to. For longer than what is known of a node is taken for true.
+/// Makes the third server the only writable one, and waits until a quorum's cached server info has expired.
 fn promote_third_server(servers: &[Server; 3]) {
     set_read_only(&servers[0], "ON");
     set_read_only(&servers[2], "OFF");
     wait_until_server_info_expires();
 }
 
+/// A quorum caches for one second whether a server is read-only, so this waits slightly longer.
 fn wait_until_server_info_expires() {
     let start = Instant::now();
     wait_until("a second to pass", || start.elapsed() > Duration::from_millis(1100));
@@ -109,7 +110,7 @@ fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() 
     guard.release().expect("two of three");
 }
 
-/// As migrations mark theirs.
+/// The crate's migration support marks its connection as broken, so a section must still succeed after that.
 #[test]
 fn a_section_that_marks_its_connection_broken_is_ok_if_no_transaction_is_open() {
     fn mark_broken<C: Connection>(conn: &mut C) {
@@ -165,7 +166,7 @@ fn a_home_that_is_unreachable_for_the_idle_limit_frees_the_other_nodes() {
 #[test]
 fn a_statement_that_outlasts_the_idle_limit_on_a_healthy_home_does_not_lose_the_lock() {
     let lock = unheld_lock().idle_limit(SHORT_IDLE_LIMIT);
-    // The statement also outlasts the first check after the limit.
+    // The guard checks the home three times per idle limit. Sleep until after the first check that follows the limit.
     let statement = format!("DO SLEEP({})", SHORT_IDLE_LIMIT.as_secs() * 4 / 3 + 1);
     quorum().run(&lock, |conn| Outcome::Ok(conn.batch_execute(&statement)?)).unwrap();
 }
@@ -188,7 +189,8 @@ fn pools_of_eight_connections_allow_eight_guards_and_refuse_a_ninth() {
 
 #[test]
 fn if_other_code_has_exhausted_the_homes_pool_a_section_waits_for_a_connection() {
-    /// The home has only the last tenth of this time to report its full pool. After that, it counts as silent.
+    /// A checkout from an exhausted pool times out after nine tenths of this limit. The home must report that within
+    /// the last tenth, or it counts as silent, so the limit has to be long.
     const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
     let pools = urls(servers()).map(pool_to);

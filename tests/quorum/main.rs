@@ -1,4 +1,5 @@
-//! Locks over a majority of three servers, of the product of `TEST_SERVER`.
+//! Tests of `Quorum`, which holds each lock on a majority of three servers. `TEST_SERVER` selects the server product.
+//! The terms (node, member, home, worker, probe) are defined in `src/quorum/mod.rs`.
 
 mod checkouts;
 mod clusters;

@@ -1,4 +1,4 @@
-//! Nodes that are lost while a guard holds its lock, and that come back.
+//! Tests how nodes leave and rejoin the majority while a guard holds its lock.
 
 use std::{thread, time::Duration};
 
@@ -13,7 +13,8 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// On a busy machine, healthy nodes are not silent for two thirds of it.
+/// A guard removes a node that is silent for two thirds of the idle limit. This value is long enough that a healthy
+/// node is not removed on a busy machine.
 const IDLE_LIMIT: Duration = Duration::from_secs(12);
 
 /// Opens the pool's first connection and sets its `wait_timeout` to [`IDLE_LIMIT`]. A guard then checks that session
@@ -33,7 +34,8 @@ fn a_guard_notices_killed_sessions_and_survives_one_of_three_but_not_two() {
     wait_until("the loss to be noticed", || guard.nodes() == ["a", "c"]);
     assert!(!guard.is_lost() && !guard.watch().lost(Duration::ZERO));
     guard.release().expect("two of three");
-    // The lost node may have been acquired again, and the release does not wait for it.
+    // The guard may have acquired node `b` again, and `release` does not wait for that node. So wait here until the
+    // lock is free on all nodes.
     assert_free(servers(), &name);
 
     let mut guard = quorum.acquire(&often_checked).unwrap();
@@ -84,8 +86,8 @@ fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_sect
     let mut guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     let watch = guard.watch();
     let closure = guard.with_conn(|_| {
-        // A check fails after `ATTEMPTS` statements. One more statement shows that the next check has begun, and so
-        // that the guard has handled the failure.
+        // One check of the home fails after `ATTEMPTS` interrupted statements. One more statement shows that the next
+        // check has begun, and therefore that the guard has handled the failure.
         proxy.interrupt(ATTEMPTS + 1, "IS_USED_LOCK(");
         wait_until("the check after the failed one", || proxy.interrupted() > ATTEMPTS || watch.is_lost());
     });
@@ -94,14 +96,16 @@ fn a_home_that_is_unreachable_for_less_than_the_idle_limit_does_not_end_the_sect
     assert_free(servers(), &name);
 }
 
-/// As by a firewall, which lets new ones through.
+/// While the closure runs, the guard checks the home on a spare connection. Here that connection hangs, but new
+/// connections work, so the guard must retry the check on a new one.
 #[test]
 fn the_home_stays_a_member_if_a_firewall_has_dropped_its_spare_connection() {
     const IDLE_LIMIT: Duration = Duration::from_secs(36);
 
     let (proxy, [_, b, c]) = (Proxy::to(&servers()[0]), urls(servers()));
     let (pools, name) = ([proxy.url(), b, c].map(pool_to), fresh("forgotten"));
-    // Two queries about the session, of which the first is in vain, take a third of the limit.
+    // The check that hangs and its retry each get `answer_within`, so together they take at most a third of the idle
+    // limit.
     let quorum = builder_for_pools(&pools).answer_within(IDLE_LIMIT / 6).build().unwrap();
     let spare = pools[0].get().expect("a connection");
     proxy.partition();
@@ -109,7 +113,7 @@ fn the_home_stays_a_member_if_a_firewall_has_dropped_its_spare_connection() {
     guard
         .with_conn(|_| {
             drop(spare);
-            // Longer than a member may be silent.
+            // A member is removed after two thirds of the idle limit without a successful check, so sleep longer.
             thread::sleep(IDLE_LIMIT * 3 / 4);
         })
         .unwrap();
@@ -127,7 +131,6 @@ fn a_watch_reports_the_lock_as_lost_once_the_guard_is_released() {
     assert!(waits.join().unwrap());
 }
 
-/// As in a rolling restart of all nodes, one after the other.
 #[test]
 fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
     let mut servers = start_three_servers();
@@ -137,7 +140,7 @@ fn a_guard_survives_the_restart_of_each_node_one_at_a_time() {
         kill_9(&servers[node]);
         wait_until("the loss to be noticed", || guard.nodes().len() == 2);
         servers[node].start_again().unwrap();
-        // The pauses of the pool, of the probe and of the guard add up to half a minute.
+        // The retry pauses of the pool, the probe and the guard can add up to half a minute, so allow extra time.
         wait_at_most(LONG_PATIENCE, "the node to count again", || guard.nodes() == NAMES);
     }
     assert!(!guard.is_lost());
@@ -154,7 +157,7 @@ fn a_node_that_was_down_at_first_is_acquired_later() {
     let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
     assert_eq!(guard.nodes(), ["b", "c"]);
     servers[0].start_again().unwrap();
-    // The pauses of the pool, of the probe and of the guard add up to half a minute.
+    // The retry pauses of the pool, the probe and the guard can add up to half a minute, so allow extra time.
     wait_at_most(LONG_PATIENCE, "the node to count", || guard.nodes() == NAMES);
     kill_9(&servers[1]);
     guard.release().expect("a and c");
@@ -165,7 +168,8 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
     let ([a, _, c], proxy) = (urls(servers()), Proxy::to(&servers()[1]));
     let (pools, name) = ([a, proxy.url(), c].map(pool_to), fresh("hung"));
     let quorum = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
-    // The partition only affects this idle connection. The thread that checks it out hangs until the test ends.
+    // Open an idle connection, which is the only one that the partition affects. The worker that checks it out hangs
+    // until the test ends.
     drop(pools[1].get().unwrap());
     proxy.partition();
     let guard = quorum.acquire(&lock(&name).idle_limit(IDLE_LIMIT)).unwrap();
@@ -175,8 +179,9 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
     assert_free(servers(), &name);
 }
 
-/// A node that is acquired again counts as soon as a majority has confirmed the lock, without waiting for a check of
-/// its own session. Here, that check never happens, because the new session doesn't have the short `wait_timeout`.
+/// A node that is acquired again becomes a member as soon as a majority has confirmed the lock. This test rules out
+/// that the node waits for its own periodic check. The node's new session doesn't have the short `wait_timeout`, so
+/// that check is not due before the test ends.
 #[test]
 fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
     let (pools, name) = (urls(servers()).map(pool_to), fresh("acquired_again"));
@@ -192,7 +197,7 @@ fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_che
     assert_free(servers(), &name);
 }
 
-/// A lock that was lost is not made whole by nodes that are acquired again: another one may have had it.
+/// Acquiring the nodes again can't repair a lost lock, because another client may have held the lock in between.
 #[test]
 fn a_lock_that_was_lost_stays_lost_although_its_nodes_are_acquired_again() {
     let (quorum, name) = (quorum(), fresh("regained"));

@@ -1,4 +1,4 @@
-//! Nodes that fail: refusing, silent, killed, restarted, moved, read-only.
+//! Tests sections with nodes that refuse connections, go silent, crash, restart, change their server or are read-only.
 
 use std::{
     thread,
@@ -22,15 +22,14 @@ use crate::{checkouts::CheckoutLog, fixture::*};
 
 type Outcome<T = ()> = Result<T, QuorumError>;
 
-/// Nothing listens there.
 const REFUSING_ADDRESS: &str = "root@127.0.0.1:1/test";
 
-/// So long a response time limit that the clock tells whether a node was waited for: a section over healthy nodes takes
-/// less, also on a busy machine.
+/// A response time limit that is longer than a section on healthy nodes takes, even on a busy machine. A test can
+/// therefore tell from the elapsed time whether the quorum waited for a failed node.
 const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
-/// The response time limit of tests that wait for several probes, because it is also the pause between two probes. On a
-/// busy machine, healthy nodes may exceed this limit, so those tests retry a section that fails.
+/// The response time limit for tests that wait for several probes. It is short because the quorum also uses it as the
+/// pause between probes. A healthy node may miss it on a busy machine, so those tests retry failed sections.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 #[test]
@@ -44,10 +43,10 @@ fn a_node_that_refuses_connections_is_skipped_and_does_not_delay_the_next_sectio
     let guard = quorum.acquire(&lock(&name)).unwrap();
     assert_eq!(guard.nodes(), ["a", "b"]);
     guard.release().unwrap();
-    // Now it is known to be down, and costs nothing.
+    // Node `c` is now marked as down, so the next section must skip it.
     let start = Instant::now();
     quorum.run(&lock(&name), |_| Outcome::Ok(())).unwrap();
-    // Its pool gets nine tenths of that time.
+    // Another checkout from the pool of `c` would have taken nine tenths of the response time limit.
     assert!(start.elapsed() < LONG_ANSWER_WITHIN * 3 / 4, "it was asked again");
     assert_free(servers(), &name);
 }
@@ -61,7 +60,8 @@ fn two_nodes_that_refuse_connections_cause_a_no_majority_error_and_leave_the_loc
             .build()
             .unwrap();
     let name = fresh("alone");
-    // Also after attempts that did not ask them any more. On a busy machine, one of them may first be told as silent.
+    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. On a
+    // busy machine, a node may first be reported as silent instead, so retry.
     wait_until("both to be told as failed", || {
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(1)), |_| Outcome::Ok(()));
         let error = outcome.expect_err("no majority");
@@ -97,7 +97,7 @@ fn a_node_whose_probes_fail_quickly_is_probed_with_pauses() {
     let pools = [pool_to(a), pool_to(b), failing.build_unchecked(Manager::new(proxy.url()))];
     let quorum = builder_for_pools(&pools).answer_within(PROBE_PAUSE).build().unwrap();
     let only_connection = pools[2].get().unwrap();
-    // Every statement fails from now on, so the pool can't set up another connection, and the node is left out.
+    // Every statement fails from now on, so the pool of `c` can't set up another connection, and sections skip `c`.
     proxy.interrupt(u32::MAX, "");
     wait_until("a section on the other nodes", || quorum.run(&unheld_lock(), |_| Outcome::Ok(())).is_ok());
 
@@ -123,7 +123,8 @@ fn a_silent_node_is_used_again_once_it_responds() {
     });
 }
 
-/// With a connection to each node that is there, the second through a proxy.
+/// Runs `test` with a quorum that reaches node `b` through a proxy, and with a lock name. Each pool already has an idle
+/// connection, so partitioning the proxy makes `b` silent. Afterwards, this checks that the lock is free.
 fn with_proxy_to_b(test: impl FnOnce(&TestQuorum, &Proxy, &str)) {
     let proxy = Proxy::to(&servers()[1]);
     let [a, _, c] = urls(servers());
@@ -170,14 +171,14 @@ fn a_section_that_waits_on_the_first_node_uses_the_others_if_that_node_goes_sile
     let proxy = Proxy::to(&servers()[0]);
     let [_, b, c] = urls(servers());
     let pools = [proxy.url(), b, c].map(pool_to);
-    // One is for the section, and one for the look whether the node still responds.
+    // Open two connections for the partition to affect: one for the waiting section, and one for the probe.
     let mut conns = [(), ()].map(|()| pools[0].get().expect("a connection"));
     let sessions = conns.each_mut().map(id);
     drop(conns);
     let waiting = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
     let (holding, name) = (quorum(), fresh("silent_first"));
     let held = holding.acquire(&lock(&name)).unwrap();
-    // Its deadline would end the wait, too.
+    // Use a timeout that never expires, so that only the node's silence can end the wait.
     let long_wait = lock(&name).timeout(NEVER);
     let section = thread::spawn(move || waiting.run(&long_wait, |conn| Outcome::Ok(id(conn))));
     wait_until("it to wait", || sessions.iter().any(|session| waits_for_lock(&servers()[0], *session)));
@@ -278,7 +279,7 @@ fn a_section_survives_the_crash_of_one_node_but_not_of_two() {
 fn a_node_that_was_restarted_during_a_section_does_not_confirm_the_release() {
     let mut servers = start_three_servers();
     let (quorum, name) = (quorum_of(&servers), fresh("restarted"));
-    // However long the restarts take, only the release finds out about them.
+    // With this idle limit, no periodic check is due during the test, so only the release can notice the restarts.
     let guard = quorum.acquire(&lock(&name).idle_limit(NEVER)).unwrap();
     for node in [1, 2] {
         kill_9(&servers[node]);
@@ -314,7 +315,7 @@ fn try_run_succeeds_with_a_silent_node_and_the_healthy_nodes_stay_in_use() {
         let section = quorum.try_run(&lock(name), |_| Outcome::Ok(()));
         assert_eq!(section.expect("two of three"), Some(()));
         let guard = quorum.acquire(&lock(name)).unwrap();
-        // The other one may be back: its new connections get through.
+        // Node `b` may be a member again, because the partition does not affect new connections.
         assert!(["a", "c"].iter().all(|node| guard.nodes().contains(node)), "{:?}", guard.nodes());
         guard.release().unwrap();
     });
@@ -322,7 +323,8 @@ fn try_run_succeeds_with_a_silent_node_and_the_healthy_nodes_stay_in_use() {
 
 #[test]
 fn a_node_whose_old_connections_hang_forever_is_used_again_on_new_connections() {
-    /// Three times that, until another look follows one that hangs. On a busy machine, a healthy node may be late.
+    /// The quorum replaces a hanging probe after three times this limit, so a short limit keeps the test fast. A
+    /// healthy node may miss the limit on a busy machine, so the test retries failed sections.
     const SHORT_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
     let proxy = Proxy::to(&servers()[1]);
@@ -332,25 +334,25 @@ fn a_node_whose_old_connections_hang_forever_is_used_again_on_new_connections() 
     let quorum = builder_for_pools(&pools).answer_within(SHORT_ANSWER_WITHIN).build().unwrap();
     drop([(); 5].map(|()| pool.get().expect("a connection")));
     proxy.partition();
-    // One is for the section, and the others are for those who look whether the node is back.
+    // The section hangs on one of the five partitioned connections, and the probes of `b` hang on the others.
     wait_until("a section on the others", || quorum.run(&lock(&name), |_| Outcome::Ok(())).is_ok());
     wait_until_all_nodes_are_used(&quorum);
 }
 
-/// A firewall that forgets connections lets new ones through: without a bound, each section would leave one more thread
-/// behind.
+/// A firewall may drop existing connections and still allow new ones. Without a limit on detached workers, each section
+/// could then leave one more hanging thread behind.
 #[test]
 fn a_node_with_32_detached_workers_is_skipped_until_they_get_their_responses() {
     let (b, c) = (Proxy::to(&servers()[1]), Proxy::to(&servers()[2]));
     let pool = |url| Pool::builder().max_size(40).min_idle(Some(0)).build_unchecked(Manager::new(url));
     let pools = [servers()[0].url(), b.url(), c.url()].map(pool);
-    // Of 64 healthy responses, none may be late.
+    // Use a long response time limit, because all 32 releases need a timely response from both `a` and `c`.
     let quorum = builder_for_pools(&pools).answer_within(LONG_ANSWER_WITHIN).build().unwrap();
     let name = fresh("waited_for");
     let guards: Vec<_> = (0..32).map(|each| quorum.acquire(&lock(&format!("{name}_{each}"))).unwrap()).collect();
     b.partition();
     guards.into_iter().for_each(|guard| guard.release().expect("two have confirmed"));
-    // So that it needs the node.
+    // Make `c` unreachable, so that a section needs `b` for its majority.
     drop(c);
     let run = || quorum.run(&lock(&name).timeout(Duration::from_millis(100)), |_| Outcome::Ok(()));
     wait_until("the node to respond to others", || {
@@ -361,18 +363,18 @@ fn a_node_with_32_detached_workers_is_skipped_until_they_get_their_responses() {
     wait_until("the node to be used again", || run().is_ok());
 }
 
-/// Sections leave a node out while 32 threads hang on it. A thread that has already ended when its section stops
-/// waiting for it must not count towards that limit, because nothing would ever lower the count again.
+/// Sections skip a node while 32 detached workers hang on it. A worker that has already exited when it is detached must
+/// not count towards that limit, because nothing would ever lower the count again.
 #[test]
 fn a_node_is_still_used_after_32_of_its_workers_have_panicked() {
-    /// A guard notices that a thread has ended after two thirds of this time.
+    /// A guard notices that a worker has exited after two thirds of this time.
     const IDLE_LIMIT: Duration = Duration::from_secs(12);
 
     let pools = urls(servers()).map(|url| pool_builder().max_size(40).build_unchecked(Manager::new(url)));
     let quorum = builder_for_pools(&pools).answer_within(PATIENCE).build().unwrap();
     let guards = [(); 32].map(|()| {
         let mut guard = quorum.acquire(&unheld_lock().idle_limit(IDLE_LIMIT)).unwrap();
-        // The thread of node `a` runs this hook when it next checks its session.
+        // The worker of node `a` runs this panicking hook at its next periodic check.
         guard.with_conn(|conn| conn.set_instrumentation(|_: InstrumentationEvent<'_>| panic_on_purpose())).unwrap();
         guard
     });

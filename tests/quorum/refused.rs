@@ -1,4 +1,4 @@
-//! What can't be a quorum is refused, before any I/O.
+//! Tests that invalid quorum settings and unsupported locks are refused. None of these tests has a reachable server.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sections over three healthy servers.
+//! Tests `run`, `try_run` and `acquire` on a quorum whose three servers stay up.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -148,7 +148,8 @@ fn with_two_busy_nodes_try_run_releases_the_first_node_and_acquire_waits_for_the
     wait_until("both to be free", || holders(servers(), &name)[..2] == [None; 2]);
 }
 
-/// Its pool would otherwise get it back with shortened timeouts, or with the lock.
+/// If the quorum did not kill the session, its connection could return to the pool with shortened timeouts, or still
+/// holding the lock.
 #[test]
 fn a_session_is_killed_if_setting_its_timeouts_acquiring_or_releasing_fails() {
     for (times, sql) in [(ATTEMPTS, "SET SESSION wait_timeout"), (1, "GET_LOCK("), (1 + ATTEMPTS, "RELEASE_LOCK(")] {
@@ -240,8 +241,8 @@ fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     let quorum_with_limit = |within| builder_for_pools(&pools).answer_within(within).build().unwrap();
     let guard = quorum_with_limit(PATIENCE).acquire(&lock(&fresh("first"))).unwrap();
     let (second, mut reporting_quorum) = (lock(&fresh("second")).timeout(Duration::ZERO), None);
-    // There is a tenth of the response time limit to say so. On a busy machine, that may take longer, and a node is
-    // told as silent.
+    // A worker has only the last tenth of the response time limit to report an exhausted pool. On a busy machine it may
+    // be too late, and the node is then reported as silent, so retry.
     wait_until("all nodes to be told as without a connection", || {
         let quorum = quorum_with_limit(ANSWER_WITHIN);
         let error = quorum.run(&second, |_| Outcome::Ok(())).expect_err("no connection");
@@ -255,14 +256,14 @@ fn an_exhausted_pool_is_reported_and_its_node_is_not_marked_as_down() {
     reporting_quorum.unwrap().run(&second, |_| Outcome::Ok(())).expect("no node was taken for down");
 }
 
-/// The section that waits there has the only connection, so nobody can ask whether the server is there.
+/// The waiting section uses the pool's only connection, so a probe has no connection on which to ping the server.
 #[test]
 fn a_node_does_not_count_as_silent_while_a_section_waits_on_its_only_connection() {
     let pools = urls(servers()).map(|url| Pool::builder().max_size(1).build_unchecked(Manager::new(url)));
     let name = fresh("only_one");
     let _first = hold_on_first_node(servers(), &name);
-    // The section looks at the node three times. On a busy machine, a tenth of the response time limit may be too short
-    // to find the pool in use.
+    // During its wait of 16 seconds, the section probes the node three times. Each probe has only a tenth of the
+    // response time limit to report that the pool is exhausted. That may be too short on a busy machine, so retry.
     wait_until("a section to wait for all of its time", || {
         let quorum = builder_for_pools(&pools).answer_within(Duration::from_secs(5)).build().unwrap();
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(16)), |_| Outcome::Ok(()));
@@ -294,8 +295,8 @@ fn all_nodes_are_members_after_a_wait_that_outlasts_the_idle_limit() {
             assert_eq!(guard.nodes(), NAMES, "the session that waited was heard of when it got the lock");
             guard.release().unwrap();
         });
-        // Longer than two thirds of the idle limit, after which a silent member counts as lost, and than two looks at
-        // the node.
+        // Keep the section waiting long enough for two probes of the node. The wait also exceeds two thirds of the idle
+        // limit, after which a silent member counts as lost.
         thread::sleep(Duration::from_secs(13));
         assert_eq!(release_lock(&mut first, &name), Some(1));
         next.join().unwrap();
@@ -308,7 +309,7 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
     let mut guard = quorum.acquire(&lock(&name).idle_limit(SHORT_IDLE_LIMIT)).unwrap();
     let home = guard.with_conn(id).unwrap();
     let start = Instant::now();
-    // After a silence of two thirds of the idle limit, a member counts as lost.
+    // Keep going for more than two thirds of the idle limit, after which an unchecked member would count as lost.
     while start.elapsed() < SHORT_IDLE_LIMIT * 3 / 4 {
         thread::sleep(Duration::from_millis(100));
         assert_eq!(guard.with_conn(id).unwrap(), home);
@@ -322,10 +323,10 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 fn a_closure_may_leave_its_connection_unused_for_most_of_the_idle_limit() {
     let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
-    // Longer than a member may be silent. On a busy machine, the rest of the limit may pass before the session is
-    // queried again.
+    // Sleep for more than two thirds of the idle limit, after which a silent member counts as lost. Don't sleep much
+    // longer, because on a busy machine the session could then time out before its next check.
     guard.with_conn(|_| thread::sleep(limit * 7 / 10)).unwrap();
-    // Past the limit.
+    // The two sleeps together exceed the idle limit.
     thread::sleep(limit * 4 / 10);
     assert_eq!(guard.nodes(), NAMES);
     guard.release().unwrap();
@@ -380,7 +381,7 @@ fn a_panic_in_the_closure_ends_the_homes_session_so_that_the_pool_cannot_reuse_i
 
 #[test]
 fn the_next_section_can_execute_a_cached_statement_that_has_failed() {
-    // The start of the servers is not part of the time limit.
+    // Start the servers first, so that their startup does not count towards the time limit of `assert_no_hang`.
     let urls = urls(servers());
     assert_no_hang(move || {
         let pool = |url| Pool::builder().max_size(1).build(Manager::new(url)).unwrap();

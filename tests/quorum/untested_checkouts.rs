@@ -1,4 +1,5 @@
-//! A pool with `test_on_check_out(false)` hands out dead connections, so the quorum must remove each one that it finds.
+//! Tests pools with `test_on_check_out(false)`. Such a pool hands out dead connections, so the quorum must discard each
+//! dead connection that it finds.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn a_node_marked_as_down_is_used_again_although_its_probe_found_a_dead_connectio
     let ([a, _, c], proxy) = (urls(servers()), Proxy::to(&servers()[1]));
     let pools = [a, proxy.url(), c].map(pool_without_checkout_test);
     let quorum = builder_for_pools(&pools).answer_within(ANSWER_WITHIN).build().unwrap();
-    // The section hangs on one of these connections, and the probe on the other.
+    // Open two idle connections. After the partition, the section hangs on one of them, and the probe on the other.
     drop([(); 2].map(|()| pools[1].get().unwrap()));
     proxy.partition();
     quorum.acquire(&unheld_lock()).unwrap().release().unwrap();

@@ -1,4 +1,4 @@
-//! Three nodes of a Galera cluster.
+//! Tests a quorum on the three nodes of a Galera cluster.
 
 use std::{
     thread,
@@ -18,8 +18,8 @@ use super::*;
 
 static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);
 
-/// Only MariaDB has Galera. One of its releases is enough: to part a node from its cluster takes other words in another
-/// release.
+/// Runs `test` on the shared Galera cluster, or skips it unless the server is the main MariaDB release. MySQL has no
+/// Galera, and another MariaDB release needs different commands to partition a node.
 fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);
@@ -38,7 +38,8 @@ fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
     on_galera(|cluster| assert_never_overlap(&cluster.nodes, ["a", "a", "a"], "DO 0"));
 }
 
-/// A node may apply what another one has committed a moment later. "Monitoring a Galera Cluster", `wsrep_sync_wait`.
+/// A Galera node may apply another node's commit slightly later, and `wsrep_sync_wait` makes a read wait for that
+/// commit. See "Monitoring a Galera Cluster" in Galera's documentation.
 #[test]
 fn sections_with_different_homes_see_earlier_writes_with_wsrep_sync_wait() {
     on_galera(|cluster| assert_never_overlap(&cluster.nodes, NAMES, "SET SESSION wsrep_sync_wait = 1"));
@@ -50,7 +51,8 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
         let (quorum, on_third, name) =
             (quorum_of(&cluster.nodes), quorum_with_home(&cluster.nodes, "c"), fresh("killed"));
         let table = create_replicated_table(&cluster.nodes, &cluster.nodes[0]);
-        // Not asked about so soon that the loss of its home is noticed before it is used.
+        // A long idle limit makes periodic checks rare, so the guard won't notice the crash of its home before the test
+        // uses that connection.
         let rarely_checked = lock(&fresh("home_killed")).idle_limit(Duration::from_secs(600));
         let mut guard = on_third.acquire(&rarely_checked).unwrap();
         let section = quorum.run(&lock(&name), |conn| {
@@ -73,7 +75,8 @@ fn a_lock_survives_the_crash_of_a_node_and_only_the_statements_on_that_node_fail
     });
 }
 
-/// With `wsrep_sync_wait`, a statement waits until the cluster has noticed the crash, and so does the release.
+/// After a node crashes, `wsrep_sync_wait` delays statements, including the release, until the cluster has noticed the
+/// crash. This test uses the `answer_within` that `docs/quorum.md` recommends for that case.
 #[test]
 fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_another_node() {
     on_galera(|cluster| {
@@ -85,7 +88,7 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
         let quorum = builder_for_urls(urls(&cluster.nodes)).answer_within(Duration::from_secs(10)).build().unwrap();
         let section = quorum.run(&lock(&fresh("sync_wait")), |_| {
             kill_9(&cluster.nodes[2]);
-            // The time of the release is this test's input.
+            // This sleep does not wait for an event. It sets how long after the crash the release starts.
             thread::sleep(Duration::from_secs(2));
             Outcome::Ok(())
         });
@@ -96,7 +99,8 @@ fn with_wsrep_sync_wait_and_the_guides_limits_a_section_survives_the_crash_of_an
     });
 }
 
-/// A node without its majority grants named locks, and nothing else: error 1047.
+/// A Galera node that is cut off from the rest of its cluster still grants named locks, but rejects other work with
+/// error 1047.
 #[test]
 fn a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
     on_galera(|cluster| {
@@ -127,7 +131,7 @@ fn a_partitioned_node_is_still_a_member_but_writes_fail_if_it_is_the_home() {
 #[test]
 fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_again_later() {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    /// For a slow machine.
+    /// The extra time that the assertions allow for a slow machine.
     const MARGIN: Duration = Duration::from_secs(2);
 
     on_galera(|cluster| {
@@ -155,7 +159,8 @@ fn two_suspended_nodes_cause_lost_and_no_majority_errors_in_time_and_are_used_ag
     });
 }
 
-/// A node receives the newer token of another node a moment later, and a late writer may commit on it in between.
+/// A new fencing token reaches the other Galera nodes after a short delay. The risk is that a writer with the old token
+/// commits on one of those nodes during that delay.
 #[test]
 fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_token() {
     const ROUNDS: u32 = 200;
@@ -180,7 +185,7 @@ fn a_fenced_write_either_fails_or_commits_before_another_node_issues_the_next_to
                 });
                 thread::sleep(Duration::from_micros(50) * (n % 60));
                 fence::next_token(&mut holder, &*name).unwrap();
-                // All that was committed before, on any node.
+                // With `wsrep_sync_wait`, this count includes every write that any node has committed so far.
                 let count = format!("SELECT COUNT(*) AS number FROM {table} WHERE n = {n}");
                 holder.batch_execute("SET SESSION wsrep_sync_wait = 1").unwrap();
                 let seen = number(&mut holder, &count);

@@ -1,4 +1,4 @@
-//! Three members of a Group Replication group.
+//! Tests a quorum on the three members of a Group Replication group.
 
 use diesel_named_lock::quorum::QuorumError;
 use testkit::{
@@ -14,7 +14,7 @@ use super::*;
 
 static MULTI_PRIMARY: SharedCluster<[Server; 3]> = SharedCluster::new(|| start_group(Mode::MultiPrimary));
 
-/// Only MySQL has Group Replication.
+/// Runs `test` on the shared multi-primary group. Does nothing on MariaDB, which has no Group Replication.
 fn on_multi_primary(test: impl FnOnce(&mut [Server; 3])) {
     if !Product::wanted().is_mariadb() {
         MULTI_PRIMARY.with(test);
@@ -31,8 +31,8 @@ fn sections_with_the_same_home_never_overlap_and_their_writes_are_replicated() {
     on_multi_primary(|members| assert_never_overlap(members, ["a", "a", "a"], "DO 0"));
 }
 
-/// A member may apply what another one has committed a moment later. "Understanding Transaction Consistency
-/// Guarantees".
+/// A group member may apply another member's commit slightly later, and the consistency level `BEFORE` makes a read
+/// wait for that commit. See "Understanding Transaction Consistency Guarantees" in the MySQL manual.
 #[test]
 fn sections_with_different_homes_see_earlier_writes_with_consistency_before() {
     on_multi_primary(|members| {
@@ -60,13 +60,13 @@ fn a_section_survives_the_crash_of_one_group_member_but_not_of_two() {
     assert!(matches!(two, Err(QuorumError::Lost { .. })), "{two:?}");
 }
 
-/// The second member is the primary. The others are read-only.
+/// Starts a group and returns its members with the primary in second place. The other two members are read-only.
 fn single_primary() -> [Server; 3] {
     let [primary, second, third] = start_group(Mode::SinglePrimary);
     [second, primary, third]
 }
 
-/// Sections write, on this member.
+/// Asserts that a section runs on `member`, and can insert the row `n` there.
 fn assert_home(quorum: &TestQuorum, member: &Server, table: &str, n: u32) {
     let port = |conn: &mut DbConnection| number(conn, "SELECT @@port AS number");
     let section = quorum.run(&unheld_lock(), |conn| {

@@ -1,4 +1,4 @@
-//! Quorums over real clusters: Galera on MariaDB, Group Replication on MySQL, a primary with replicas on both.
+//! Tests quorums on real clusters: Galera on MariaDB, Group Replication on MySQL, and a primary with replicas on both.
 
 mod galera;
 mod group;
@@ -25,8 +25,8 @@ use crate::fixture::*;
 type Conn = PooledConnection<Manager>;
 type Outcome<T = ()> = Result<T, QuorumError>;
 
-/// A cluster that its tests use one after the other. Each leaves it as it was; if a test fails, the next one gets
-/// another cluster.
+/// A cluster that several tests use, one at a time. Each test must leave the cluster as it found it. If a test panics,
+/// the cluster is dropped, and the next test starts a new one.
 struct SharedCluster<T> {
     cluster: Mutex<Option<T>>,
     start: fn() -> T,
@@ -45,12 +45,12 @@ impl<T> SharedCluster<T> {
     }
 }
 
-/// Like another process, whose closures run on this node.
+/// Builds a quorum that has its own pools and prefers to run closures on `node`.
 fn quorum_with_home(servers: &[Server; 3], node: &str) -> TestQuorum {
     builder_for_urls(urls(servers)).answer_within(ANSWER_WITHIN).home(node).build().unwrap()
 }
 
-/// A table that is there on all servers.
+/// Creates a table on `writable`, waits until all servers have the table, and returns its name.
 fn create_replicated_table(servers: &[Server; 3], writable: &Server) -> String {
     let table = fresh("written");
     connect_to(writable).batch_execute(&format!("CREATE TABLE test.{table} (n INT PRIMARY KEY)")).unwrap();
@@ -77,7 +77,7 @@ fn wait_for_rows(server: &Server, table: &str, rows: i64) {
     wait_until(&format!("{rows} rows to arrive"), || number(&mut conn, &count) == Some(rows));
 }
 
-/// One session on each of two nodes gets the same lock at once. Of two quorums, one does.
+/// Asserts that two servers of the cluster grant the same named lock at once, but that two quorums exclude each other.
 #[track_caller]
 fn assert_only_quorum_lock_is_exclusive(servers: &[Server; 3]) {
     assert_both_grant(&mut connect_to(&servers[0]), &mut connect_to(&servers[1]));
@@ -88,8 +88,8 @@ fn assert_only_quorum_lock_is_exclusive(servers: &[Server; 3]) {
     assert_eq!(other.try_run(&lock(&name), |_| Outcome::Ok(())).unwrap(), Some(()));
 }
 
-/// Sections of several processes, one for each of `homes`, each read a number and write the next one. `setup_sql` it,
-/// each says this to its session.
+/// Increments a counter in a table from several threads, with one quorum for each entry of `homes`. Asserts that no
+/// sections overlap and that no increment is lost. Each section runs `setup_sql` before it reads the counter.
 #[track_caller]
 fn assert_never_overlap(servers: &[Server; 3], homes: [&str; 3], setup_sql: &str) {
     const THREADS: u32 = 2;

@@ -1,4 +1,4 @@
-//! A primary with two replicas.
+//! Tests a quorum on a primary and two replicas, when one of the replicas is promoted.
 
 use diesel::connection::SimpleConnection;
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -12,7 +12,8 @@ use testkit::{
 
 use super::*;
 
-/// Two replicas before and after the primary, and an account that may not write where it is read-only.
+/// Three servers in the order replica, primary, replica. The `urls` use an unprivileged account, which can't write to a
+/// read-only server.
 struct Replicated {
     servers: [Server; 3],
     urls: [String; 3],
@@ -32,12 +33,12 @@ impl Replicated {
         Self { servers, urls, table }
     }
 
-    /// Like another process.
+    /// Builds a quorum with its own pools, like a separate client process.
     fn quorum(&self) -> TestQuorum {
         builder_for_urls(self.urls.each_ref().map(String::as_str)).answer_within(ANSWER_WITHIN).build().unwrap()
     }
 
-    /// Sections write, and it is the promoted server that they write to.
+    /// Asserts that a section can insert the row `n`, and that the row is then on the promoted server.
     fn assert_promoted_is_home(&self, quorum: &TestQuorum, n: u32) {
         let section = quorum.run(&unheld_lock(), |conn| Outcome::Ok(write(conn, &self.table, n)?));
         section.expect("a home that can be written to");
@@ -46,7 +47,8 @@ impl Replicated {
     }
 }
 
-/// A plain lock on the primary is granted by the promoted server, too, before its section ends.
+/// For contrast, this test also holds an ordinary named lock on the old primary. The promoted server grants that lock
+/// to a second session while the first one still holds it.
 #[test]
 fn a_section_stays_exclusive_during_a_promotion_and_the_next_one_runs_on_the_promoted_server() {
     let replicated = Replicated::start();

@@ -1,35 +1,34 @@
-//! Reads a history and says what was wrong.
+//! Checks the history of a storm for overlapping sections, missed time limits and impossible outcomes.
 
 use std::{array, collections::HashMap, fmt, time::Duration};
 
 use super::history::{Event, Nanos, Outcome, Section, SectionId, sections};
 
-/// What a section may take.
+/// The time limits for acquiring and releasing the lock.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// Beyond its timeout, until it has the lock or an error.
+    /// How long after its timeout a section may still be waiting for the lock or an error.
     pub acquire: Duration,
-    /// From the end of the closure.
+    /// How long the release may take, measured from the end of the closure.
     pub release: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Both were told that nobody else had the lock.
+    /// Two sections ran at the same time, and both outcomes claim that the section was exclusive.
     Overlap {
         first: Section,
         second: Section,
     },
     LateAcquire(SectionId, Duration),
     LateRelease(SectionId, Duration),
-    /// It was told that it was exclusive, or lost, and has not run. Or the other way round.
+    /// The section's outcome is never expected in a storm, or contradicts whether its closure ran.
     Impossible(Section),
     Reported(String),
 }
 
-/// Those of these sections that began before an earlier one of them was over, each with the one that lasted longest.
-///
-/// A section without an end counts for nothing.
+/// Finds each section that began before an earlier section had finished, and pairs it with the earlier section that
+/// finished last. Only sections whose outcome satisfies `is_exclusive` count, so unfinished sections are ignored.
 pub fn overlaps(sections: &[Section], is_exclusive: impl Fn(Outcome) -> bool) -> Vec<(Section, Section)> {
     let interval = |section: &Section| {
         let counts = section.outcome().is_some_and(&is_exclusive);
@@ -51,7 +50,8 @@ pub fn overlaps(sections: &[Section], is_exclusive: impl Fn(Outcome) -> bool) ->
     found
 }
 
-/// What the mutant "majority at the grant" would be: whoever has had a majority is told that it was exclusive.
+/// Counts the overlaps as if `Lost` sections had also returned `Ok`. A quorum that only required a majority at the
+/// start of a section would have allowed that many violations.
 pub fn overlaps_if_lost_counts(sections: &[Section]) -> usize {
     overlaps(sections, |outcome| outcome.is_exclusive() || outcome == Outcome::Lost).len()
 }
@@ -100,7 +100,7 @@ fn is_possible(section: &Section) -> bool {
     }
 }
 
-/// When the processes were stopped, which is nobody's fault.
+/// The periods during which each process was suspended. These periods don't count towards the time limits.
 struct FrozenPeriods(HashMap<u32, Vec<(Nanos, Nanos)>>);
 
 impl FrozenPeriods {
@@ -114,8 +114,8 @@ impl FrozenPeriods {
         Self(all)
     }
 
-    /// The time of its acquire, how much of that is beyond its timeout, and the time of its release; as far as they are
-    /// over.
+    /// Returns how long the section took to acquire the lock, by how much that exceeded its timeout, and how long its
+    /// release took. A step that never finished counts as zero.
     fn times(&self, section: &Section) -> [Duration; 3] {
         let ended = section.ended.map(|(at, _)| at);
         let acquired = section.began.or(ended);

@@ -1,4 +1,4 @@
-//! What the checker says of histories that are made up.
+//! Tests the storm's checker on synthetic histories.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ fn id(number: u32) -> SectionId {
     SectionId { of: Thread { process: number, thread: 0 }, number }
 }
 
-/// Of a section that was requested right before it began, and ended right after it was over.
+/// Returns the events of a section whose closure ran from `began` to `closure_end`. Acquiring and releasing each take
+/// one nanosecond.
 fn section(number: u32, [began, closure_end]: [u64; 2], outcome: Outcome) -> [Event; 3] {
     let id = id(number);
     [
@@ -23,7 +24,7 @@ fn section(number: u32, [began, closure_end]: [u64; 2], outcome: Outcome) -> [Ev
     ]
 }
 
-/// How many overlap, and how many do so if `Lost` counts, too.
+/// Asserts that the checker finds `expected[0]` overlaps, and `expected[1]` if `Lost` sections also count.
 #[track_caller]
 fn assert_overlaps(sections: &[([u64; 2], Outcome)], expected: [usize; 2]) {
     let events: Vec<_> =
@@ -131,7 +132,7 @@ fn a_violation_that_a_contender_reported_is_in_the_verdict() {
     assert_eq!(check(&[found], BOUNDS).violations, [Violation::Reported("process 1: a panic".into())]);
 }
 
-/// Each section against each earlier one: slow, and easily seen to be right.
+/// Compares every pair of sections. This is slow but easy to verify, so it serves as the reference for `overlaps`.
 fn count_overlaps_by_brute_force(sections: &[Section]) -> usize {
     let intervals: Vec<_> =
         sections.iter().map(|section| (section.began.unwrap(), section.closure_end.unwrap())).collect();
@@ -163,7 +164,7 @@ fn the_checker_counts_as_many_overlaps_as_a_brute_force_search() {
     }
 }
 
-/// The long way would take days.
+/// A checker that compared every pair of sections would take days on this input.
 #[test]
 fn the_checker_handles_a_million_overlapping_sections() {
     let sections: Vec<_> = (0..1_000_000).map(|number| ok_section(number, number.into(), 2_000_000)).collect();

@@ -1,4 +1,4 @@
-//! A thread that runs one section after the other, and tells the history what became of each.
+//! A *contender* is a thread that runs one random section after another, and records each in the storm's history.
 
 use std::{
     cell::Cell,
@@ -21,7 +21,7 @@ use testkit::{
 use super::history::{Event, Log, Nanos, Outcome, SectionId, Thread, now};
 use crate::fixture::{TestQuorum, builder_for_pools};
 
-/// What all contenders have in common.
+/// The settings that all contenders share.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub urls: [String; 3],
@@ -31,12 +31,13 @@ pub struct Config {
     pub idle_limit: Duration,
 }
 
-/// In a storm. After this time, a session whose client is silent is ended by its server. A third of it is the time
-/// between two queries, and a lost node is acquired again after two or three of them.
+/// The idle limit during a storm, after which a server ends the session of a silent client. A guard checks each node
+/// three times per idle limit, and acquires a lost node again after two or three checks.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(2);
 
 impl Config {
-    /// With pools of its own, like a process. A server that is back is found within a second.
+    /// Builds a quorum with its own pools. Their short connection timeout lets them find a restarted server within a
+    /// second.
     pub fn quorum(&self) -> TestQuorum {
         let pool = |url: &String| {
             Pool::builder()
@@ -58,7 +59,7 @@ impl Config {
 enum Api {
     Run,
     TryRun,
-    /// By a guard, on whose connection nothing is done.
+    /// Acquires a guard, and releases it without using its connection.
     Release,
     Drop,
     WithConn,
@@ -67,7 +68,7 @@ enum Api {
 #[derive(Debug, Clone, Copy)]
 enum Work {
     Sleep,
-    /// The same on the server.
+    /// Sleeps on the server, with `DO SLEEP`.
     Query,
     LeaveOpen,
     Fail,
@@ -98,7 +99,7 @@ impl Plan {
             95..98 => Work::Fail,
             _ => Work::Panic,
         };
-        // Now and then as long as a server is stopped, or as it takes to acquire a lost node again.
+        // A few sections last long enough to span the suspension of a server, or to acquire a lost node again.
         let time = Duration::from_micros(match fastrand::u32(..300) {
             0 => fastrand::u64(500_000..5_000_000),
             1..15 => fastrand::u64(20_000..100_000),
@@ -108,7 +109,7 @@ impl Plan {
         Self { api, work, time, timeout }
     }
 
-    /// Nothing in it fails by itself.
+    /// Returns a random plan whose outcome is `Ok` as long as the lock is free and no fault is injected.
     pub fn without_failures() -> Self {
         let api = fastrand::choice([Api::Run, Api::TryRun, Api::Release, Api::WithConn]).expect("a choice");
         let work = fastrand::choice([Work::Sleep, Work::Query]).expect("a choice");
@@ -168,13 +169,14 @@ impl Contender {
         }
     }
 
-    /// The release says whether the lock was held, also if the closure failed.
+    /// Runs a section with `guard`. If the plan releases the guard, the outcome is the result of that release, even if
+    /// a closure failed.
     fn hold(&self, mut guard: QuorumGuard<Manager>, plan: Plan, body: &SectionBody<'_>) -> Outcome {
         body.run_timed(|| match plan.api {
             Api::WithConn => {
                 let parts = fastrand::u32(1..=4);
                 let part = Plan { time: plan.time / parts, ..plan };
-                // The release has the last word, whatever fails here.
+                // Ignore errors here, because only the release decides the section's outcome.
                 (0..parts).for_each(|_| drop(guard.with_conn(|conn| body.work(conn, part))));
             }
             _ => sleep(plan.time),
@@ -212,7 +214,7 @@ impl Contender {
 
 /// Why a section has failed.
 enum Failed {
-    /// A statement was interrupted, or the closure was to fail.
+    /// One of the closure's statements failed, or the plan told the closure to fail.
     Work,
     Lock(QuorumError),
 }
@@ -229,7 +231,7 @@ impl From<diesel::result::Error> for Failed {
     }
 }
 
-/// What the closure does.
+/// Does the work inside one section, and records its timing for the history.
 struct SectionBody<'a> {
     log: &'a Log,
     id: SectionId,
@@ -238,7 +240,7 @@ struct SectionBody<'a> {
 }
 
 impl SectionBody<'_> {
-    /// Notes when it begins and when it is over.
+    /// Runs `closure`, logs its start, and stores the time of its end, even if it panics.
     fn run_timed<T>(&self, closure: impl FnOnce() -> T) -> T {
         let began = now();
         self.log.write(&Event::Began { id: self.id, at: began });
@@ -251,7 +253,7 @@ impl SectionBody<'_> {
         match plan.work {
             Work::Query => drop(sql_query(format!("DO SLEEP({})", plan.time.as_secs_f64())).execute(conn)?),
             Work::LeaveOpen => {
-                // In a transaction that is open already, a savepoint.
+                // If an earlier closure of this guard left a transaction open, `begin` creates a savepoint.
                 begin(conn)?;
                 self.leaves_open.set(true);
             }
@@ -259,7 +261,7 @@ impl SectionBody<'_> {
         }
         match plan.work {
             Work::Fail => Err(Failed::Work),
-            // Without a message.
+            // Unlike `panic!`, `resume_unwind` skips the panic hook, so no message is printed.
             Work::Panic => resume_unwind(Box::new("on purpose")),
             _ => Ok(()),
         }

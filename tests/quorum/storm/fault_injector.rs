@@ -1,4 +1,4 @@
-//! Does harm: to servers, sessions, statements and processes.
+//! Injects random faults into the servers, sessions, statements and contender processes of a storm.
 
 use std::{
     collections::BTreeMap,
@@ -18,25 +18,25 @@ use crate::fixture::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
-    /// `kill -9` of so many servers at once, and a restart.
+    /// Kills the given number of servers at once with SIGKILL, and restarts them.
     KillServers(usize),
-    /// `SIGSTOP` of so many servers at once, and `SIGCONT`.
+    /// Suspends the given number of servers at once with SIGSTOP, and resumes them later.
     StopServers(usize),
-    /// `KILL` of the sessions that hold the lock, on so many nodes at once.
+    /// Kills the session that holds the lock, on the given number of nodes at once.
     KillHolder(usize),
-    /// `KILL` of a session that waits for the lock.
+    /// Kills a session that is waiting for the lock.
     KillWaiter,
-    /// `KILL` of any session.
+    /// Kills a random session.
     KillAny,
-    /// `KILL QUERY` of the holder, a waiter, or any session.
+    /// Sends `KILL QUERY` to the holder, a waiter, or a random session.
     KillQuery,
-    /// `kill -9` of a contender.
+    /// Kills a child process with SIGKILL, and starts a replacement.
     KillContender,
-    /// `SIGSTOP` of a contender, and `SIGCONT`.
+    /// Suspends a child process with SIGSTOP, and resumes it later.
     FreezeContender,
 }
 
-/// How many there are of each in a round, in a random order.
+/// How often each fault is tried in one round. Each round runs its faults in a random order.
 const ROUND: [(Fault, usize); 12] = [
     (Fault::KillServers(1), 2),
     (Fault::KillServers(2), 1),
@@ -52,7 +52,7 @@ const ROUND: [(Fault, usize); 12] = [
     (Fault::FreezeContender, 2),
 ];
 
-/// The sessions that a `KILL` is for.
+/// The kind of session that a `KILL` statement targets.
 #[derive(Debug, Clone, Copy)]
 enum Target {
     Holder,
@@ -61,14 +61,14 @@ enum Target {
 }
 
 pub struct FaultInjector {
-    /// Each is locked for as long as it is down or stopped.
+    /// A server's mutex stays locked for as long as that server is down or suspended.
     servers: Arc<[Mutex<Server>; 3]>,
     urls: [String; 3],
     name: String,
     supervisor: Arc<Supervisor>,
-    /// What is left of a round.
+    /// The faults that remain in the current round.
     planned: Vec<Fault>,
-    /// Those that have interrupted.
+    /// How often each fault was injected successfully.
     pub injected: BTreeMap<Fault, usize>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -120,7 +120,8 @@ impl FaultInjector {
         }
     }
 
-    /// Does so to some servers at once, if so many are well. A thread does the rest.
+    /// Runs `disrupt` on `count` random healthy servers, each on a background thread. Returns `false` and does nothing
+    /// if too few servers are healthy.
     fn disrupt_servers(&mut self, count: usize, disrupt: impl Fn(&mut Server) + Clone + Send + 'static) -> bool {
         let nodes: Vec<usize> = self.healthy_servers().into_iter().take(count).collect();
         if nodes.len() < count {
@@ -133,19 +134,20 @@ impl FaultInjector {
         true
     }
 
-    /// The servers to which nothing is done at the moment, in a random order.
+    /// Returns the indexes of the servers that are neither down nor suspended, in a random order.
     fn healthy_servers(&self) -> Vec<usize> {
         let mut healthy: Vec<usize> = (0..3).filter(|node| self.servers[*node].try_lock().is_ok()).collect();
         fastrand::shuffle(&mut healthy);
         healthy
     }
 
-    /// Kills such a session on each of so many servers at once, as soon as there is one on each.
+    /// Looks for a `target` session on each of `count` servers, and then sends the `kill` statement to all of them.
+    /// Returns whether every statement was sent and succeeded.
     fn kill(&self, target: Target, count: usize, kill: &str) -> bool {
         const LOOKUPS: u32 = 20;
 
         let connect = |node: usize| DbConnection::establish(&self.urls[node]).ok();
-        // A server may die between two looks.
+        // A server that was healthy a moment ago may have died since, so failed connections are skipped.
         let mut conns: Vec<_> = self.healthy_servers().into_iter().take(count).filter_map(connect).collect();
         if conns.len() < count {
             return false;
@@ -174,7 +176,7 @@ impl FaultInjector {
         fastrand::choice(sessions).map(|session| session.id)
     }
 
-    /// Waits until all servers are up, and nobody is stopped.
+    /// Waits until all servers and contenders are running again, and returns how often each fault was injected.
     pub fn finish(self) -> BTreeMap<Fault, usize> {
         for handle in self.threads {
             handle.join().expect("no panic");

@@ -1,6 +1,6 @@
-//! What happened in a storm: lines of one file, which threads and processes append to.
+//! The *history* of a storm is a file with one event per line, to which all threads and processes append.
 //!
-//! A line is one `write`, and the kernel has it when the writer is killed.
+//! Each line is written with a single unbuffered `write`, so the line survives if its writer is killed afterwards.
 
 use std::{
     collections::BTreeMap,
@@ -34,29 +34,30 @@ pub struct SectionId {
     pub number: u32,
 }
 
-/// How a section ended, as its caller knows it.
+/// How a section ended, from its caller's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub enum Outcome {
-    /// Exclusive to the end.
+    /// The section held the lock until its end.
     Ok,
-    /// Exclusive to the end, too, but a transaction was open.
+    /// The section held the lock until its end, but left a transaction open.
     LeftOpen,
     Lost,
-    /// It did not wait, and the lock was not free.
+    /// `try_run` found the lock busy.
     Busy,
     Timeout,
     NoMajority,
-    /// The closure failed. Whether the lock was lost is only logged.
+    /// The closure returned an error. In that case, a lost lock is only logged, so the caller can't tell whether the
+    /// section was exclusive.
     WorkFailed,
     Panicked,
-    /// The guard was dropped.
+    /// The guard was dropped without a call to `release`.
     Dropped,
-    /// Nothing in a storm may lead to this.
+    /// The quorum returned an error that no fault of the storm should cause.
     Impossible,
 }
 
 impl Outcome {
-    /// Whether the caller was told that nobody else had the lock until the end.
+    /// Returns whether this outcome guarantees that no other client held the lock during the section.
     pub fn is_exclusive(self) -> bool {
         matches!(self, Self::Ok | Self::LeftOpen)
     }
@@ -69,36 +70,36 @@ pub enum Event {
         at: Nanos,
         timeout: Nanos,
     },
-    /// The closure runs.
+    /// The section has acquired the lock, and its closure has started.
     Began {
         id: SectionId,
         at: Nanos,
     },
-    /// Its caller has its outcome. `closure_end`: when the closure did the last thing.
+    /// The section returned to its caller at the time `at`. `closure_end` is `None` if the closure never ran.
     Ended {
         id: SectionId,
         at: Nanos,
         closure_end: Option<Nanos>,
         outcome: Outcome,
     },
-    /// Its sections have no end.
+    /// A process was killed, so its running sections never get an `Ended` event.
     Killed {
         process: u32,
     },
-    /// It was stopped for this time.
+    /// A process was suspended between the times `from` and `to`.
     Frozen {
         process: u32,
         from: Nanos,
         to: Nanos,
     },
-    /// A violation that was seen at once.
+    /// A contender noticed a violation itself, such as an unexpected error or panic.
     Violation {
         process: u32,
         what: String,
     },
 }
 
-/// Appends to the file.
+/// Appends events to the history file.
 #[derive(Clone)]
 pub struct Log(Arc<File>);
 
@@ -112,10 +113,10 @@ impl Log {
     }
 }
 
-/// Follows the file.
+/// Reads the events that have been appended to the history file since the last read.
 pub struct Tail {
     file: File,
-    /// The beginning of a line.
+    /// The bytes of an incomplete last line, kept until the rest of that line is written.
     rest: Vec<u8>,
 }
 
@@ -133,7 +134,7 @@ impl Tail {
     }
 }
 
-/// A file that is removed at the end.
+/// A temporary directory for the history file. The directory is removed on drop.
 pub struct TempHistory(tempfile::TempDir);
 
 impl TempHistory {
@@ -146,7 +147,7 @@ impl TempHistory {
     }
 }
 
-/// A section, of what its events say.
+/// The times and the outcome of one section, collected from its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Section {
     pub id: SectionId,
@@ -213,7 +214,7 @@ impl fmt::Display for Event {
 }
 
 impl Event {
-    /// `None` if the line is none that was written here.
+    /// Parses a line in the format that `Display` writes. Returns `None` if the line is malformed.
     pub fn parse(line: &str) -> Option<Self> {
         let (what, rest) = line.split_once(' ')?;
         let words: Vec<&str> = rest.split(' ').collect();

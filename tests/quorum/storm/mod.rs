@@ -1,8 +1,9 @@
-//! Storms: threads and processes that contend for a lock, while servers, sessions, statements and processes are killed
-//! and stopped. A checker reads the history: no two sections that were told `Ok` may overlap.
+//! The *storm* is a stress test. Threads and processes, called *contenders*, compete for one lock while random faults
+//! kill or suspend servers, sessions, statements and contenders. The contenders record their sections in a *history*
+//! file, and a checker then verifies that no two sections that returned `Ok` overlapped.
 //!
-//! `QUORUM_STORM=20000 cargo test --all-features --test quorum storm -- --nocapture` runs until so many sections were
-//! `Ok`.
+//! `QUORUM_STORM=20000 cargo test --all-features --test quorum storm -- --nocapture` runs until 20,000 sections have
+//! returned `Ok`.
 
 mod checker;
 mod checker_tests;
@@ -35,19 +36,20 @@ use self::{
 };
 use crate::fixture::*;
 
-/// Less than servers are stopped for.
+/// The response time limit during a storm. Most suspensions of a server last longer, so suspended nodes time out.
 const STORM_ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
-/// Other programs have the processors, too, and each thread may have to wait for them several times.
+/// The extra time that the time limits allow for a busy machine, where each thread may have to wait for a CPU several
+/// times.
 const LOAD_MARGIN: Duration = Duration::from_secs(20);
 
-/// As `Quorum` promises.
+/// The time limits that the checker enforces. They are based on the limits that `Quorum` documents.
 const BOUNDS: Bounds = Bounds {
     acquire: STORM_ANSWER_WITHIN.saturating_mul(8).saturating_add(LOAD_MARGIN),
     release: STORM_ANSWER_WITHIN.saturating_mul(3).saturating_add(LOAD_MARGIN),
 };
 
-/// `QUORUM_STORM=20000` makes a long run.
+/// Returns the number of `Ok` sections that `QUORUM_STORM` requests for a long run, if the variable is set.
 fn ok_wanted() -> Option<usize> {
     env::var("QUORUM_STORM").ok().map(|count| count.parse().expect("a number of sections"))
 }
@@ -68,8 +70,8 @@ fn sections_that_return_ok_never_overlap_under_random_faults() {
     }
 }
 
-/// Until so many sections were `Ok`, one was `Lost`, and there was each fault; or until it is clear that there will be
-/// no such storm.
+/// Injects faults until `ok` sections have returned `Ok`, at least one has returned `Lost`, and every kind of fault has
+/// occurred. If the last two conditions are still not met after `100 * ok` successful sections, the storm ends anyway.
 fn storm(ok: usize) -> Report {
     const MEAN_FAULT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -116,7 +118,7 @@ fn storm(ok: usize) -> Report {
     let free_after = ended.elapsed();
     assert!(free_after < IDLE_LIMIT + LOAD_MARGIN, "it was held for {free_after:?}, by nobody");
     for quorum in &quorums {
-        // Whatever it has seen of its nodes, it finds out that they are back.
+        // Each quorum must notice that its nodes are back, whatever failures it has seen.
         wait_until_all_nodes_are_used(quorum);
         drop(quorum.acquire(&config.lock().timeout(PATIENCE)).expect("nobody else wants it"));
     }
@@ -125,8 +127,8 @@ fn storm(ok: usize) -> Report {
     Report { server, time, faults, had_all_faults_and_a_loss, verdict: check(&progress.events, BOUNDS), free_after }
 }
 
-/// A section that is told `Lost`, beside one that is told `Ok`: what nobody would know without the confirmation at the
-/// end.
+/// Shows why a majority at the start of a section is not enough, and the release must confirm the lock. The test also
+/// verifies that the checker would report the overlap if both sections had returned `Ok`.
 #[test]
 fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost() {
     let (name, temp_history) = (fresh("at_the_grant"), TempHistory::new());

@@ -1,11 +1,11 @@
-//! Follows a history while it is written: how far it is, and whether somebody hangs.
+//! Reads the history while the storm is running, to count the outcomes and to detect sections that hang.
 
 use std::{collections::HashMap, path::Path, time::Duration};
 
 use super::history::{Event, Nanos, Outcome, Tail, Thread, now};
 
-/// A section that takes longer than this beyond its timeout has hung. In so long a time, some section is `Ok`, although
-/// two servers may be down for two minutes: on a busy machine, that is the time of a start.
+/// The storm fails if a section exceeds its timeout by this much, or if no section returns `Ok` for this long. The
+/// limit is high because two servers may be down at once, and a restart can take two minutes on a busy machine.
 const HANG_LIMIT: Duration = Duration::from_secs(180);
 
 pub struct Progress {
@@ -14,7 +14,7 @@ pub struct Progress {
     pub ok: usize,
     pub lost: usize,
     last_ok: Nanos,
-    /// What each thread does, and until when it must do something else.
+    /// For each thread that is in a section, its latest event and the deadline for its next event.
     busy: HashMap<Thread, (Event, Nanos)>,
 }
 
@@ -24,9 +24,9 @@ impl Progress {
         Self { tail, events: Vec::new(), ok: 0, lost: 0, last_ok: now(), busy: HashMap::new() }
     }
 
-    /// Reads what is new.
+    /// Reads the new events from the history.
     ///
-    /// Panics if a section hangs, or if too long no section was `Ok`.
+    /// Panics if a section hangs, or if no section has returned `Ok` for [`HANG_LIMIT`].
     pub fn poll(&mut self) {
         for event in self.tail.read() {
             self.record(&event);

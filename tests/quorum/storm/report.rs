@@ -1,4 +1,4 @@
-//! What a storm has found, as lines to print.
+//! Summarizes and prints the results of a storm.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -12,10 +12,10 @@ pub struct Report {
     pub server: String,
     pub time: Duration,
     pub faults: BTreeMap<Fault, usize>,
-    /// Whether a section was `Lost`, and there was each fault.
+    /// Whether every kind of fault was injected, and at least one section returned `Lost`.
     pub had_all_faults_and_a_loss: bool,
     pub verdict: Verdict,
-    /// How long after the last contender the lock was free on all nodes.
+    /// How long it took, after the last contender had ended, until the lock was free on all nodes.
     pub free_after: Duration,
 }
 
@@ -32,7 +32,7 @@ impl Report {
         self.outcomes().get(&Some(outcome)).copied().unwrap_or_default()
     }
 
-    /// How many clients were killed in the middle of the closure.
+    /// Counts the sections whose process was killed after their closure had started.
     pub fn killed_in_closure(&self) -> usize {
         let is_unfinished = |section: &&Section| section.began.is_some() && section.ended.is_none();
         self.verdict.sections.iter().filter(is_unfinished).count()

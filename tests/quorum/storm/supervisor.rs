@@ -1,5 +1,5 @@
-//! The contenders: threads of this process, each with a quorum of its own, and other processes, each with a few
-//! threads.
+//! Starts, suspends and kills the contenders of a storm. Some contenders are threads of the test process, each with its
+//! own quorum, and the others are threads of child processes.
 
 use std::{
     os::unix::process::ExitStatusExt,
@@ -26,10 +26,11 @@ use crate::fixture::{TestQuorum, holders, servers, urls};
 
 const THREADS: u32 = 4;
 const PROCESSES: u32 = 3;
-/// Of each process. They share a quorum, and its queue.
+/// The threads of one child process share a quorum, and therefore its queue.
 const THREADS_PER_CHILD: u32 = 2;
 
-/// A process starts this test, and so becomes a contender.
+/// The arguments that make a child process run only the test at the end of this file. That test detects that it is in a
+/// child process, and acts as a contender.
 const CHILD_ARGUMENTS: [&str; 3] =
     ["--exact", "storm::supervisor::all_sections_of_a_single_contender_return_ok_without_faults", "--nocapture"];
 
@@ -39,7 +40,8 @@ pub struct Supervisor {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<TestQuorum>>,
     children: Vec<Mutex<ChildProcess>>,
-    /// The number of the next process. A thread of this one counts as one, too.
+    /// The number that identifies the next child in the history. Each contender thread of the test process also uses
+    /// up one process number.
     next_process: AtomicU32,
 }
 
@@ -68,7 +70,8 @@ impl Supervisor {
         Self { config: config.clone(), log, stop, threads, children, next_process: AtomicU32::new(THREADS + PROCESSES) }
     }
 
-    /// `kill -9` of a process, whatever it does, and a new one in its place. Returns whether one could be had.
+    /// Kills a random child with SIGKILL, and starts a replacement. Returns `false` without killing the child if it is
+    /// currently frozen.
     pub fn replace_one(&self) -> bool {
         let Ok(mut child_process) = self.random_child().try_lock() else { return false };
         let process = self.next_process.fetch_add(1, Ordering::Relaxed);
@@ -87,14 +90,14 @@ impl Supervisor {
         self.log.write(&Event::Killed { process });
     }
 
-    /// `SIGSTOP` of a process, and `SIGCONT` after this time.
+    /// Suspends a random child with SIGSTOP for `time`. Does nothing if that child is already frozen.
     pub fn freeze_one(&self, time: Duration) {
         let Ok(child_process) = self.random_child().try_lock() else { return };
         let from = now();
         child_process.signal(Signal::STOP);
         thread::sleep(time);
         child_process.signal(Signal::CONT);
-        // It may not run at once.
+        // The child may need a moment to run again after SIGCONT, and the logged period does not include that delay.
         self.log.write(&Event::Frozen { process: child_process.process, from, to: now() });
     }
 
@@ -102,12 +105,13 @@ impl Supervisor {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Whether all threads have done their last section.
+    /// Returns whether all contender threads of this process have finished their last section.
     pub fn has_stopped(&self) -> bool {
         self.threads.iter().all(JoinHandle::is_finished)
     }
 
-    /// Kills the processes, and returns the quorums of the threads, with all that they have been through.
+    /// Kills the children. Returns the quorums that the contender threads used, so that the test can check their
+    /// recovery.
     pub fn finish(mut self) -> Vec<TestQuorum> {
         for child_process in std::mem::take(&mut self.children) {
             self.kill(child_process.into_inner().expect("no panic"));
@@ -130,7 +134,7 @@ fn start_child(config: &Config, process: u32) -> Child {
     Child::start(&[a, b, c, &config.name, history, &within, &process.to_string()], &CHILD_ARGUMENTS)
 }
 
-/// The part of a contender, if this process is one. It ends by `kill -9`.
+/// If this process is a child of the storm, runs contenders until the process is killed. Otherwise returns `None`.
 fn contend_if_child() -> Option<()> {
     let arguments = child::arguments()?;
     let [a, b, c, name, history, within, process] = &arguments[..] else { panic!("seven arguments: {arguments:?}") };
@@ -178,7 +182,7 @@ fn all_sections_of_a_single_contender_return_ok_without_faults() {
     let mut contender = Contender::new(&config, config.quorum(), Thread { process: 0, thread: 0 });
     for _ in 0..20 {
         assert_eq!(contender.section(Plan::without_failures()), Outcome::Ok);
-        // The next one may not wait.
+        // The next section may use `try_run`, which does not wait for a node that is still releasing the lock.
         wait_until("the lock to be free everywhere", || holders(servers(), &config.name) == [None; 3]);
     }
     let sections = sections(&Tail::of(&config.history).unwrap().read());
