@@ -132,7 +132,7 @@ fn checks_in_opposite_orders_fail_one_transaction_with_a_deadlock_error() {
     assert_eq!(victims.count(), 1);
 }
 
-/// The test also inserts new token rows and checks names that have no row, so that InnoDB takes gap locks.
+/// To make InnoDB take gap locks, the threads insert new token rows and check names that have no row.
 #[test]
 fn concurrent_sections_and_checks_do_not_deadlock() {
     const ROUNDS: u32 = 60;

@@ -31,9 +31,10 @@ pub fn count_round_trips(conn: &mut DbConnection, work: impl FnOnce(&mut DbConne
     round_trips(conn) - second - (second - first)
 }
 
-/// A job's first run costs more because the job doesn't know yet that the session has autocommit on.
+/// The session's `autocommit` setting is read along with the job's ledger row. A job's first run has no row to read, so
+/// it can't rely on autocommit and takes more round trips.
 #[test]
-fn a_run_takes_13_round_trips_a_first_run_16_and_a_skipped_run_3() {
+fn a_run_takes_13_round_trips_a_first_run_16_and_a_call_that_is_not_due_3() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     let often = |job: SingletonJob| job.at_most_every(Duration::from_micros(1));

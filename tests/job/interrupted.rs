@@ -52,7 +52,8 @@ fn a_run_is_recorded_although_ledger_statements_are_interrupted_repeatedly() {
 fn the_end_of_a_run_is_recorded_although_its_statements_are_interrupted_repeatedly() {
     let database = database_with_ledger();
     let (proxy, mut conn) = connect_through_proxy(&database);
-    // To record a failure, the job also reads the ledger to check that the row belongs to its session, and rolls back.
+    // To record a failure, the job also reads the ledger to check that the row belongs to its session, and sends a
+    // `ROLLBACK`.
     let failure_statements = ["UPDATE named_lock_ledger", "COMMIT", "ROLLBACK", "FROM named_lock_ledger"];
     for (succeeds, statements) in [(true, &STATEMENTS[2..]), (false, &failure_statements)] {
         for (statement, times) in statements.iter().flat_map(|statement| TIMES.map(|times| (statement, times))) {
@@ -101,8 +102,8 @@ fn an_interrupted_rollback_in_the_closure_fails_the_run_and_commits_nothing() {
     }
 }
 
-/// The proxy interrupts every statement that names the table. That would include a query that checks whether the table
-/// exists.
+/// The proxy interrupts every statement that names the ledger table. If the job sent a query to check whether the table
+/// exists, that query would fail too, and must not be taken to mean that the table is missing.
 #[test]
 fn a_ledger_is_not_reported_as_missing_if_every_read_is_interrupted() {
     let database = database_with_ledger();
@@ -214,8 +215,8 @@ fn a_run_returns_not_recorded_if_every_attempt_to_commit_is_interrupted() {
     assert!(matches!(outcome, Err(JobError::NotRecorded { .. })), "{outcome:?}");
 }
 
-/// If the job ignored this error, each call would restart the interval from the current time. The job would then not
-/// run until the clock had caught up with the last run.
+/// If the job ignored the failed `UPDATE`, each call would restart the interval from the current time. The job would
+/// then not run until the clock had caught up with the last run.
 #[test]
 fn failing_to_record_that_the_clock_was_set_back_is_an_error() {
     let database = database_with_ledger();

@@ -58,7 +58,7 @@ fn in_a_partition_the_watch_reports_the_loss_and_another_host_takes_over() {
 }
 
 #[test]
-fn if_the_closure_exceeds_the_idle_limit_the_error_names_the_limit_and_the_fix() {
+fn if_the_closure_is_idle_for_too_long_the_error_names_the_limit_and_the_fix() {
     let (database, job) = (database_with_ledger(), job("idle").once_per(DAY).idle_limit(IDLE_LIMIT));
     let outcome = job.run(&mut database.connect(), |_| {
         assert_free_soon(job.name().as_str());

@@ -71,8 +71,8 @@ fn a_run_during_which_the_table_is_upgraded_counts_for_its_period_and_as_the_las
     assert_eq!(database.health(&job), (Some(success), 1));
 }
 
-/// A `CHECK` constraint refuses the old release's `UPDATE`. MySQL 5.7 ignores such constraints, as `docs/upgrading.md`
-/// warns.
+/// A `CHECK` constraint refuses the old release's `UPDATE`. MySQL before 8.0.16 ignores such constraints, as
+/// `docs/upgrading.md` warns.
 #[test]
 fn an_old_release_cannot_start_a_key_while_it_runs_under_its_own_lock() {
     let (database, job) = (database_with_ledger(), job("constraint").once_for(1).lock_per_key());

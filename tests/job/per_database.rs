@@ -42,7 +42,7 @@ fn the_names_of_the_locks_are_fixed() {
 }
 
 #[test]
-fn each_killed_run_counts_once_and_a_skipped_run_takes_three_round_trips() {
+fn each_killed_run_counts_once_and_a_call_that_is_not_due_takes_three_round_trips() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for job in jobs().map(SingletonJob::per_database) {

@@ -48,8 +48,9 @@ fn every_tick_of_a_timer_on_the_boundary_runs_whether_it_is_early_or_late() {
     }
 }
 
-/// This test uses the real clock. It calls the job ten seconds before the period starts, which is the most that a job
-/// will wait. The wait then exceeds the idle limit of eight seconds, which can't be much shorter on a busy machine.
+/// This test uses the real clock. It calls the job nine to ten seconds before the period starts, so that the job waits
+/// for longer than its idle limit of eight seconds. A call can be at most ten seconds early, and a much shorter
+/// idle limit could expire on a busy machine.
 #[test]
 fn an_early_call_waits_for_the_boundary() {
     let database = database_with_ledger();
@@ -144,7 +145,7 @@ fn weeks_begin_on_thursday_or_with_four_days_of_offset_on_monday() {
 }
 
 #[test]
-fn an_early_call_is_due_within_a_tenth_of_the_period_but_at_most_ten_seconds() {
+fn a_call_may_be_early_by_a_tenth_of_the_period_but_by_no_more_than_ten_seconds() {
     let database = database_with_ledger();
     let mut conn = database.connect();
     for (period, tolerance) in [(DAY, 10 * SECOND), (MINUTE, 6 * SECOND)] {
@@ -153,7 +154,7 @@ fn an_early_call_is_due_within_a_tenth_of_the_period_but_at_most_ten_seconds() {
         assert_runs(&job, &mut conn);
         set_clock(&mut conn, period - tolerance - SECOND / 1000);
         assert_eq!(run(&job, &mut conn).unwrap(), not_before(time(period)));
-        // Only a job that is due tries to acquire its lock, so `Busy` shows that the job is due.
+        // A job with a period tries to acquire its lock only if it is due, so `Busy` shows that the job is due.
         let _held = hold_elsewhere(job.name().as_str());
         set_clock(&mut conn, period - tolerance);
         assert!(matches!(run(&job, &mut conn), Ok(JobOutcome::Busy(_))));

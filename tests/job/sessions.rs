@@ -95,7 +95,8 @@ fn another_sessions_run_is_seen_despite_the_older_snapshot_of_a_raw_transaction(
     }
 }
 
-/// A test transaction never commits, so it keeps its row locks. Two jobs would deadlock if their row locks conflicted.
+/// A test transaction never commits, so it keeps its row locks. Jobs in two such transactions could deadlock if their
+/// row locks conflicted.
 #[test]
 fn jobs_in_test_transactions_do_not_wait_for_each_other() {
     let database = database_with_ledger();

@@ -172,7 +172,8 @@ fn simulate_both_sites(days: u32) {
     let seed: u64 = env::var("JOB_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let job = &job("nightly").per_database().fail_if_given_up();
     if is_mysql_5_7() {
-        // A session that one site kills may hang if the other site connects at that moment.
+        // On MySQL 5.7, a session that one site kills may hang if the other site connects at that moment. So simulate
+        // the sites one after the other.
         return [seed, !seed].into_iter().for_each(|seed| simulate(job, seed, days));
     }
     thread::scope(|scope| drop([seed, !seed].map(|seed| scope.spawn(move || simulate(job, seed, days)))));

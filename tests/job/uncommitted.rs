@@ -118,8 +118,8 @@ fn uncommitted_writes_of_a_failed_closure_are_rolled_back_and_the_failure_is_rec
     }
 }
 
-/// The end can't be recorded because another session locks the job's row. If the job left the closure's transaction
-/// open, the next `BEGIN` on the connection would commit it.
+/// The end of the run can't be recorded because another session locks the job's row. If the job left the closure's
+/// transaction open, the next `BEGIN` on the connection would commit it.
 #[test]
 fn uncommitted_writes_are_rolled_back_if_the_end_of_the_run_cannot_be_recorded() {
     let database = database_with_ledger();
@@ -182,8 +182,9 @@ fn calls_that_write_nothing_leave_no_transaction_open_without_autocommit() {
     });
 }
 
-/// The failed commit loses the application's earlier writes, so the job must report it. The test needs its own server
-/// because `FLUSH TABLES WITH READ LOCK` would block all other tests.
+/// A job first commits any transaction that raw SQL has begun. If that commit fails, the application's writes are lost,
+/// so the job must return an error. The test needs its own server because `FLUSH TABLES WITH READ LOCK` would block all
+/// other tests.
 #[test]
 fn a_commit_before_the_job_that_fails_is_an_error_even_if_the_job_is_not_due() {
     let server = Server::start(server().product()).expect("a server");
@@ -270,8 +271,8 @@ fn after_a_commit_is_killed_during_a_backup_the_outcome_matches_the_stored_rows(
     }
 }
 
-/// The closure sets `max_error_count = 0`, so the job can't read the error number and must handle the deadlock without
-/// it.
+/// The job must notice a deadlock even if it can't read the error number. The helper's closure hides that number by
+/// setting `max_error_count = 0`.
 #[test]
 fn a_deadlock_while_recording_the_end_returns_not_recorded() {
     let database = database_with_ledger();

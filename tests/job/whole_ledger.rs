@@ -81,7 +81,7 @@ fn read_ledger_includes_hand_written_rows_with_invalid_names() {
 }
 
 #[test]
-fn without_the_table_read_ledger_returns_no_table() {
+fn without_the_table_read_ledger_returns_a_no_table_error() {
     let database = database();
     let error = read_ledger(&mut database.connect()).unwrap_err();
     assert!(matches!(error, LedgerError::NoTable { .. }), "{error:?}");

@@ -53,8 +53,8 @@ pub fn reporting_candidate(url: &str, name: &str, report: impl Fn(u64) + Send + 
     })
 }
 
-/// Asserts that less than half of `SOON` has passed since `start`. Tests use this to rule out that a wait of `SOON` ran
-/// to its end.
+/// Asserts that less than half of `SOON` has passed since `start`. This shows that a call with a timeout or pause of
+/// `SOON` returned early.
 #[track_caller]
 pub fn assert_soon_after(start: Instant) {
     assert!(start.elapsed() < SOON / 2, "{:?}", start.elapsed());

@@ -43,7 +43,8 @@ fn assert_current(database: &Database) {
     assert_eq!(definitions(&mut database.connect()), definitions(&mut database_of("54a3d8e").connect()));
 }
 
-/// Connects as a new account that has only `privileges` on the crate's two tables.
+/// Connects as a new account that may record migrations, and whose privileges on the crate's two tables are limited to
+/// `privileges`.
 fn migrator(database: &Database, privileges: &str) -> DbConnection {
     let [fences, ledger] = ["fences", "ledger"].map(|table| format!("{privileges} ON named_lock_{table}"));
     database.connect_with_grants(&["CREATE, SELECT, INSERT ON __diesel_schema_migrations", &fences, &ledger])

@@ -79,7 +79,7 @@ fn variables_that_change_automatically_do_not_fail_the_restore_on_another_server
 }
 
 #[test]
-fn a_pool_that_ignores_broken_connections_stays_usable_after_success_failure_or_a_failed_restore() {
+fn a_pool_that_reuses_broken_connections_stays_usable_after_success_failure_or_a_failed_restore() {
     for (last_statement, interrupts) in [("DO 0", 0), ("NONSENSE", 0), ("DO 0", u32::MAX)] {
         let database = database();
         let proxy = InterruptingProxy::to(&database.tcp_url());

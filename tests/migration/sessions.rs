@@ -79,8 +79,8 @@ fn interrupt_batch(after: Duration) -> (Result<Vec<String>, MigrationError>, Dur
     let mut gate_holder = hold_elsewhere(&gate);
     assert_eq!(get_lock(&mut gate_holder.conn, &end, 0), Some(1));
     let inserts = "INSERT INTO short VALUES (1);\n".repeat(60);
-    // `CREATE TABLE` implicitly commits Diesel's transaction. The final `GET_LOCK` keeps the batch running until `KILL
-    // QUERY` has been sent. Otherwise the kill could hit the release of the migration lock.
+    // `CREATE TABLE` implicitly commits Diesel's transaction. The final `GET_LOCK` keeps the batch running until the
+    // test has sent `KILL QUERY`. Otherwise the kill could hit the release of the migration lock.
     let up = format!("CREATE TABLE short (id INT);\nDO GET_LOCK('{gate}', 60);\n{inserts}DO GET_LOCK('{end}', 60);\n");
     let migrations = migrations(&[("1_short", &up, "")]);
     let mut conn = database.connect();
@@ -117,7 +117,7 @@ fn a_statement_may_run_for_longer_than_the_idle_limit() {
     assert_eq!(number(&mut database.connect(), "SELECT CAST(slept AS SIGNED) AS number FROM slow"), Some(0));
 }
 
-/// The default `wait_timeout` is 8 hours on both MySQL and MariaDB.
+/// Both MySQL and MariaDB have a default `wait_timeout` of 8 hours, which is longer than `migration::IDLE_LIMIT`.
 #[test]
 fn wait_timeout_is_shortened_during_migrations_and_restored_afterwards() {
     let database = database();
@@ -245,7 +245,7 @@ fn the_pool_closes_a_connection_on_which_a_migration_failed_or_panicked() {
     assert_free(&lock_name(&database));
 }
 
-/// This happens when a test fails and its fixture reverts the migrations in `Drop`.
+/// Migrations run during a panic if, for example, a test fails and its fixture reverts them in `Drop`.
 #[test]
 fn migrations_in_a_destructor_during_a_panic_leave_the_connection_usable() {
     let (database, migrations) = (database(), three_tables());

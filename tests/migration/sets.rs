@@ -49,7 +49,8 @@ fn a_source_that_combines_both_sets_is_run_and_reverted() {
     assert!(!database.has_table("named_lock_fences") && !database.has_table("one"));
 }
 
-/// `diesel migration revert` and `diesel migration redo` also know only the application's own migrations.
+/// This test mirrors `diesel migration revert` and `diesel migration redo`, which see the application's migrations but
+/// not this crate's.
 #[test]
 fn an_application_can_redo_and_revert_its_last_migration_with_only_its_own_set() {
     let migrations = || migrations(&[("2026-11-01-090000_one", "CREATE TABLE one (id INT)", "DROP TABLE one")]);
