@@ -14,11 +14,11 @@ use testkit::{
 };
 
 #[tokio::test]
-async fn an_async_session_with_another_character_set_shares_locks_tokens_and_jobs_with_an_ordinary_one() {
+async fn an_async_session_with_any_character_set_shares_locks_tokens_and_jobs_with_a_blocking_session() {
     const TEXT: &str = "zäh ソ能表";
     let database = database();
-    let mut ordinary = database.connect();
-    ordinary.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
+    let mut blocking = database.connect();
+    blocking.run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
     for charset in [
         "NAMES utf8mb4",
         "NAMES latin1",
@@ -33,7 +33,7 @@ async fn an_async_session_with_another_character_set_shares_locks_tokens_and_job
         let (name, mut conn) = (fresh(TEXT), connect().await);
         conn.batch_execute(&format!("USE {}; SET {charset}", database.name)).await.unwrap();
 
-        let first = ordinary.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap();
+        let first = blocking.with_named_lock(&name, SOON, |conn| fence::next_token(conn, &name)).unwrap();
         let mut guard = NamedLock::new(&name).unwrap().acquire(conn).await.unwrap();
         assert_eq!(holder(&name), Some(guard.connection_id().get()), "{charset}");
         let token = nonblocking::fence::next_token(&mut *guard, &name).await.unwrap();
@@ -45,7 +45,7 @@ async fn an_async_session_with_another_character_set_shares_locks_tokens_and_job
         let failing = nonblocking::job::SingletonJob::from(job.clone());
         failing.run(&mut conn, async |_| Err::<(), _>(anyhow::anyhow!(TEXT))).await.unwrap_err();
         for job in [job, SingletonJob::new(&name).unwrap()] {
-            let state = job.status(&mut ordinary).unwrap().expect(charset).state;
+            let state = job.status(&mut blocking).unwrap().expect(charset).state;
             assert!(format!("{state:?}").contains(TEXT), "{charset}: {state:?}");
         }
     }

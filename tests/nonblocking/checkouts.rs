@@ -24,12 +24,12 @@ use tokio::task::yield_now;
 const SIZE: usize = 2;
 
 /// A pool that counts its checkouts. So many of them get a connection whose session was killed.
-struct Counting {
+struct CountingPool {
     stale: usize,
     checkouts: AtomicUsize,
 }
 
-impl ConnectionPool<Db> for Counting {
+impl ConnectionPool<Db> for CountingPool {
     type Connection = AsyncDbConnection;
 
     async fn get(&self) -> Result<AsyncDbConnection, Box<dyn Error + Send + Sync>> {
@@ -48,18 +48,18 @@ impl ConnectionPool<Db> for Counting {
     }
 }
 
-fn locks_with_stale(stale: usize) -> NamedLockPool<Counting, Db> {
-    NamedLockPool::builder(Counting { stale, checkouts: 0.into() }).max_hand_off_time(LONG).build()
+fn locks_with_stale(stale: usize) -> NamedLockPool<CountingPool, Db> {
+    NamedLockPool::builder(CountingPool { stale, checkouts: 0.into() }).max_hand_off_time(LONG).build()
 }
 
 /// The count includes what a task that the section has spawned checks out.
-async fn checkouts(locks: &NamedLockPool<Counting, Db>) -> usize {
+async fn checkouts(locks: &NamedLockPool<CountingPool, Db>) -> usize {
     yield_now().await;
     locks.pool().checkouts.load(SeqCst)
 }
 
 #[tokio::test]
-async fn stale_connections_are_replaced_as_often_as_the_pool_has_connections() {
+async fn a_section_replaces_at_most_as_many_stale_connections_as_the_pool_size() {
     for stale in [0, SIZE, usize::MAX] {
         let locks = locks_with_stale(stale);
         let outcome = locks.with_named_lock(fresh("stale"), LONG, async |_| Ok::<_, NamedLockError>(())).await;
@@ -73,11 +73,11 @@ async fn stale_connections_are_replaced_as_often_as_the_pool_has_connections() {
 
 /// A second checkout would be for a `KILL`, which could hit the next section on that session.
 #[tokio::test]
-async fn a_lock_is_released_in_order_if_the_next_task_leaves_during_its_hand_off() {
+async fn a_lock_is_released_without_a_second_checkout_if_the_next_task_is_dropped_during_the_hand_off() {
     let (name, locks) = (fresh("unclaimed"), locks_with_stale(0));
     let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
-    let (mut guard, of_next) = (locks.acquire(&lock).await.unwrap(), locks.clone());
-    let mut next = Box::pin(async move { of_next.acquire(&lock).await });
+    let (mut guard, next_locks) = (locks.acquire(&lock).await.unwrap(), locks.clone());
+    let mut next = Box::pin(async move { next_locks.acquire(&lock).await });
     assert!(polled(1, &mut next).await.is_none(), "it is in line");
     guard.set_instrumentation(before_statement(1, "", || drop(next)));
     guard.release().await.unwrap();

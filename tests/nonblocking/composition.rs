@@ -19,7 +19,7 @@ fn lock() -> NamedLock {
 
 /// Tests that eight nested sections of one form work on the stack of a test, and that their future is as large as that
 /// of one.
-macro_rules! nests {
+macro_rules! nesting_test {
     ($test:ident, |$conn:ident, $locks:ident, $work:ident| $section:expr) => {
         #[tokio::test]
         async fn $test() {
@@ -51,11 +51,18 @@ macro_rules! nests {
     };
 }
 
-nests!(eight_sections_nest, |conn, locks, work| conn.with_named_lock(fresh("nested"), SOON, work));
-nests!(eight_runs_of_a_lock_nest, |conn, locks, work| lock().run(conn, work));
-nests!(eight_permits_nest, |conn, locks, work| Permits::new(fresh("nested"), 2)?.permit().try_run(conn, work));
-nests!(eight_jobs_nest, |conn, locks, work| SingletonJob::new(fresh("nested"))?.run(conn, work));
-nests!(eight_sections_of_a_pool_nest, |_conn, locks, work| locks.run(&lock(), async |conn| work(conn).await));
+nesting_test!(eight_with_named_lock_calls_can_be_nested, |conn, locks, work| conn.with_named_lock(
+    fresh("nested"),
+    SOON,
+    work
+));
+nesting_test!(eight_run_calls_can_be_nested, |conn, locks, work| lock().run(conn, work));
+nesting_test!(eight_permit_sections_can_be_nested, |conn, locks, work| Permits::new(fresh("nested"), 2)?
+    .permit()
+    .try_run(conn, work));
+nesting_test!(eight_jobs_can_be_nested, |conn, locks, work| SingletonJob::new(fresh("nested"))?.run(conn, work));
+nesting_test!(eight_pool_sections_can_be_nested, |_conn, locks, work| locks
+    .run(&lock(), async |conn| work(conn).await));
 
 async fn generic<C: NamedLockConnection<Db>>(conn: &mut C) -> QueryResult<bool> {
     let name = fresh("generic");

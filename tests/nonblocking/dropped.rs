@@ -28,7 +28,7 @@ use testkit::{
 use tokio::runtime::Runtime;
 
 /// Only what the session's end can bring: the connection is refused by the next section.
-async fn assert_refused<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
+async fn assert_broken<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let refused = conn.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
 }
@@ -41,19 +41,19 @@ async fn drop_in_the_closure<C: NamedLockConnection<Db>>(conn: &mut C, name: &st
     drop_once(section, "the lock is held", || holder(name).is_some()).await;
 }
 
-async fn drop_in_line<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
+async fn drop_while_waiting<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let id = id(conn).await;
     let section = conn.with_named_lock(name, LONG, async |_| Ok::<_, NamedLockError>(()));
     drop_once(section, "it is in line", || world::is_in_state(id, "User lock")).await;
 }
 
 #[tokio::test]
-async fn in_the_closure_the_session_ends_and_the_lock_is_free() {
+async fn dropping_a_section_in_its_closure_frees_the_lock_and_breaks_the_connection() {
     let (name, mut conn) = (fresh("closure"), connect().await);
     drop_in_the_closure(&mut conn, &name).await;
     assert!(is_marked(&mut conn));
     assert_free_soon(&name);
-    assert_refused(&mut conn, &name).await;
+    assert_broken(&mut conn, &name).await;
 }
 
 #[tokio::test]
@@ -69,26 +69,26 @@ async fn a_hook_that_panics_at_every_statement_does_not_keep_the_lock_held() {
 }
 
 #[tokio::test]
-async fn with_no_statement_prepared_the_session_is_killed() {
+async fn dropping_a_section_frees_the_lock_even_with_the_statement_cache_disabled() {
     let (name, mut conn) = (fresh("uncached"), connect().await);
     conn.set_prepared_statement_cache_size(CacheSize::Disabled);
     drop_in_the_closure(&mut conn, &name).await;
     assert_free_soon(&name);
-    assert_refused(&mut conn, &name).await;
+    assert_broken(&mut conn, &name).await;
 }
 
 #[tokio::test]
-async fn in_line_the_session_leaves_the_line_although_the_caller_keeps_the_connection() {
+async fn dropping_a_waiting_section_ends_the_session_although_the_caller_keeps_the_connection() {
     let (name, mut conn) = (fresh("in_line"), connect().await);
     let (id, elsewhere) = (id(&mut conn).await, hold_elsewhere(&name));
-    drop_in_line(&mut conn, &name).await;
+    drop_while_waiting(&mut conn, &name).await;
     wait_until("the session to be gone", || !is_alive(id));
     assert_eq!(holder(&name), Some(elsewhere.id));
-    assert_refused(&mut conn, &name).await;
+    assert_broken(&mut conn, &name).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_of_bb8_are_closed_and_their_slots_are_free() {
+async fn bb8_replaces_the_connection_of_a_dropped_section() {
     let (name, pool) = (fresh("bb8"), bb8_of(1).await);
     let mut conn = pool.get().await.unwrap();
     let first = id(&mut conn).await;
@@ -100,7 +100,7 @@ async fn connections_of_bb8_are_closed_and_their_slots_are_free() {
     assert_ne!(second, first);
 
     let elsewhere = hold_elsewhere(&name);
-    drop_in_line(&mut conn, &name).await;
+    drop_while_waiting(&mut conn, &name).await;
     drop(conn);
     assert_ne!(id(&mut pool.get().await.unwrap()).await, second);
     drop(elsewhere);
@@ -109,7 +109,7 @@ async fn connections_of_bb8_are_closed_and_their_slots_are_free() {
 }
 
 #[tokio::test]
-async fn connections_of_deadpool_are_closed_when_they_are_handed_out_and_the_lock_is_free_before() {
+async fn deadpool_replaces_the_connection_of_a_dropped_section_and_the_lock_is_free_before_the_next_checkout() {
     let (name, pool) = (fresh("deadpool"), deadpool_of(1));
     let mut conn = pool.get().await.unwrap();
     let first = id(&mut conn).await;
@@ -120,7 +120,7 @@ async fn connections_of_deadpool_are_closed_when_they_are_handed_out_and_the_loc
 }
 
 #[tokio::test]
-async fn a_statement_that_runs_is_finished_first() {
+async fn a_dropped_section_keeps_its_lock_until_its_running_statement_ends() {
     let (name, table, mut conn) = (fresh("statement"), fresh("statement"), connect().await);
     let (id, other) = (id(&mut conn).await, RefCell::new(world::connect()));
     let hold_the_second_row = format!(
@@ -142,7 +142,7 @@ async fn a_statement_that_runs_is_finished_first() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_rolled_back() {
+async fn dropping_a_section_rolls_back_its_transaction() {
     let (name, mut conn) = (fresh("transaction"), connect().await);
     let table = table(&mut conn).await;
     let insert = format!("INSERT INTO {table} VALUES (1)");
@@ -150,10 +150,10 @@ async fn a_transaction_is_rolled_back() {
         sql_query(&insert).execute(conn).await?;
         std::future::pending().await
     });
-    let looks = RefCell::new(world::connect());
-    looks.borrow_mut().batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
+    let observer = RefCell::new(world::connect());
+    observer.borrow_mut().batch_execute("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").unwrap();
     let count = format!("SELECT COUNT(*) AS number FROM {table}");
-    drop_once(section, "the row is there", || world::number(&mut *looks.borrow_mut(), &count) == Some(1)).await;
+    drop_once(section, "the row is there", || world::number(&mut *observer.borrow_mut(), &count) == Some(1)).await;
     assert_free_soon(&name);
     assert_eq!(number(&mut connect().await, &count).await, 0);
 }
@@ -163,19 +163,19 @@ const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
 async fn drop_while_rows_arrive<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
-    let arrive = OnceLock::new();
+    let rows_started = OnceLock::new();
     let section = lock.run(conn, async |conn: &mut C| {
         let rows = sql_query(MANY_ROWS).load_stream::<Number>(conn).await?;
-        arrive.set(()).unwrap();
+        rows_started.set(()).unwrap();
         std::future::pending::<()>().await;
         drop(rows);
         Ok::<_, NamedLockError>(())
     });
-    drop_once(section, "rows arrive", || arrive.get().is_some()).await;
+    drop_once(section, "rows arrive", || rows_started.get().is_some()).await;
 }
 
 #[tokio::test]
-async fn while_rows_arrive_the_lock_is_free_although_the_caller_or_deadpool_keeps_the_connection() {
+async fn dropping_a_section_while_rows_arrive_frees_the_lock_although_the_connection_is_kept() {
     let (name, other, pool) = (fresh("rows"), fresh("rows_too"), deadpool_of(1));
     // Each is acquired by a statement of its own.
     let permits = [4, 16, 64].map(|count| Permits::new(&*name, count).unwrap());
@@ -185,19 +185,19 @@ async fn while_rows_arrive_the_lock_is_free_although_the_caller_or_deadpool_keep
     for (lock, name) in locks.map(|lock| (lock, name.clone())).into_iter().chain(permits) {
         let mut plain = connect().await;
         drop_while_rows_arrive(&mut plain, &lock).await;
-        assert_free_soon_of_async(name.clone()).await;
-        assert_refused(&mut plain, &name).await;
+        assert_free_soon_async(name.clone()).await;
+        assert_broken(&mut plain, &name).await;
 
         let mut pooled = pool.get().await.unwrap();
         drop_while_rows_arrive(&mut pooled, &lock).await;
         drop(pooled);
-        assert_free_soon_of_async(name.clone()).await;
+        assert_free_soon_async(name.clone()).await;
         assert_eq!(number(&mut pool.get().await.unwrap(), "SELECT 9 AS number").await, 9);
     }
 }
 
 #[tokio::test]
-async fn at_each_await_of_a_section_over_many_locks_all_are_free() {
+async fn dropping_a_section_over_many_locks_at_any_await_frees_all_of_them() {
     let names: Vec<_> = (0..12).map(|_| fresh("many")).collect();
     let lock = NamedLock::all_of(&names).unwrap().timeout(SOON);
     for times in 1.. {
@@ -218,36 +218,36 @@ async fn at_each_await_of_a_section_over_many_locks_all_are_free() {
 }
 
 #[tokio::test]
-async fn while_rows_arrive_a_guard_that_is_dropped_frees_its_lock() {
+async fn dropping_a_guard_while_rows_arrive_frees_its_lock() {
     let name = fresh("rows");
     let mut guard = NamedLock::new(&*name).unwrap().acquire(deadpool_of(1).get().await.unwrap()).await.unwrap();
     let rows = sql_query(MANY_ROWS).load_stream::<Number>(&mut *guard).await.unwrap();
     assert!(holder(&name).is_some());
     drop(rows);
     drop(guard);
-    assert_free_soon_of_async(name).await;
+    assert_free_soon_async(name).await;
 }
 
-async fn assert_free_soon_of_async(name: String) {
+async fn assert_free_soon_async(name: String) {
     tokio::task::spawn_blocking(move || assert_free_soon(&name)).await.unwrap();
 }
 
 #[test]
-fn the_end_of_the_runtime_frees_the_lock() {
+fn shutting_down_the_runtime_frees_the_lock() {
     // The start of the server is not part of the time limit.
     world::server();
     let name = fresh("runtime");
     let runtime = Runtime::new().unwrap();
     runtime.spawn({
         let name = name.clone();
-        async move { drop_in_the_closure_of(connect().await, name).await }
+        async move { hold_for_long(connect().await, name).await }
     });
     wait_until("the lock to be held", || holder(&name).is_some());
     runtime.shutdown_background();
     assert_free_soon(&name);
 }
 
-async fn drop_in_the_closure_of(mut conn: impl NamedLockConnection<Db>, name: String) {
+async fn hold_for_long(mut conn: impl NamedLockConnection<Db>, name: String) {
     let section = conn.with_named_lock(&*name, SOON, async |_| {
         tokio::time::sleep(LONG).await;
         Ok::<_, NamedLockError>(())
@@ -256,7 +256,7 @@ async fn drop_in_the_closure_of(mut conn: impl NamedLockConnection<Db>, name: St
 }
 
 #[test]
-fn without_a_runtime_the_lock_is_free_too() {
+fn dropping_a_section_outside_a_runtime_frees_the_lock() {
     let (name, runtime) = (fresh("no_runtime"), Runtime::new().unwrap());
     let mut conn = runtime.block_on(connect());
     let mut section = Box::pin(
@@ -278,7 +278,7 @@ async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &s
 }
 
 #[tokio::test]
-async fn a_statement_that_the_closure_drops_makes_the_section_lost_and_never_gives_a_wrong_response() {
+async fn a_section_whose_closure_drops_a_statement_is_lost_and_its_connection_is_broken() {
     let mut conn = connect().await;
     let table = table(&mut conn).await;
     conn.batch_execute(&format!("INSERT INTO {table} VALUES (1), (2)")).await.unwrap();
@@ -300,13 +300,13 @@ async fn a_statement_that_the_closure_drops_makes_the_section_lost_and_never_giv
             println!("{statement}, warm {is_warm}: {took:?}");
             assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{statement}, warm {is_warm}: {outcome:?}");
             assert_free_soon(&name);
-            assert_refused(&mut conn, &name).await;
+            assert_broken(&mut conn, &name).await;
         }
     }
 }
 
 #[tokio::test]
-async fn inside_the_closure_still_holds_gives_no_response_that_is_not_its_own() {
+async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
     let (name, mut conn) = (fresh("stale"), connect().await);
     let outcome = conn.with_named_lock(&*name, SOON, async |conn| {
         drop_a_statement(conn, "SELECT GET_LOCK('gate', 60)").await;
@@ -320,14 +320,14 @@ async fn inside_the_closure_still_holds_gives_no_response_that_is_not_its_own() 
 
 /// Its transaction would take the response for that to its first statement.
 #[tokio::test]
-async fn a_guard_that_was_asked_whether_it_holds_and_not_awaited_refuses_a_transaction() {
-    let (lock, mut asked) = (NamedLock::new(fresh("asked")).unwrap(), false);
-    while !asked {
+async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
+    let (lock, mut was_dropped) = (NamedLock::new(fresh("asked")).unwrap(), false);
+    while !was_dropped {
         let mut guard = lock.acquire(connect().await).await.unwrap();
         assert!(guard.still_holds().await.unwrap(), "and is prepared now");
-        asked = polled(1, guard.still_holds()).await.is_none();
+        was_dropped = polled(1, guard.still_holds()).await.is_none();
         let done: QueryResult<()> = guard.transaction(async |_| Ok(())).await;
-        assert_eq!(done.is_err(), asked, "{done:?}");
+        assert_eq!(done.is_err(), was_dropped, "{done:?}");
     }
 }
 
@@ -357,7 +357,7 @@ async fn a_guard_on_which_a_begin_was_dropped_refuses_a_transaction() {
 
 /// It has the same connection.
 #[tokio::test]
-async fn a_section_inside_another_that_is_dropped_alone_makes_the_outer_one_lost() {
+async fn dropping_an_inner_section_on_the_same_connection_makes_the_outer_section_lost() {
     let (outer, inner, mut conn) = (fresh("outer"), fresh("inner"), connect().await);
     let section = conn.with_named_lock(&*outer, SOON, async |conn| {
         drop_in_the_closure(conn, &inner).await;

@@ -43,13 +43,13 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
     const AWAITS: u32 = 12;
     /// A response that is there already is not waited for, so that an await is not always the same one. On a busy
     /// machine, that is most of them.
-    const ROUNDS: u32 = 4;
+    const MIN_ROUNDS: u32 = 4;
     /// Each drops one section at least.
-    const MOST_ROUNDS: u32 = 2 * AWAITS;
+    const MAX_ROUNDS: u32 = 2 * AWAITS;
 
     let (mut dropped, mut other) = (0, testkit::world::connect());
-    for count in 0..AWAITS * MOST_ROUNDS {
-        if count >= AWAITS * ROUNDS && dropped > AWAITS {
+    for count in 0..AWAITS * MAX_ROUNDS {
+        if count >= AWAITS * MIN_ROUNDS && dropped > AWAITS {
             break;
         }
         let wait = count % AWAITS;
@@ -70,13 +70,13 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
 }
 
 /// The check-out is part of the section.
-async fn in_turn<P: ConnectionPool<Db>>(pool: P) {
+async fn drop_pool_sections<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_in_turn"), NamedLockPool::new(pool));
     let section = async |wait| drop_at(wait, locks.with_named_lock(&*name, SOON, async |conn| work(conn).await)).await;
     drop_at_each(locks.pool(), &name, section).await;
 }
 
-async fn by_a_guard_in_turn<P: ConnectionPool<Db>>(pool: P) {
+async fn drop_pool_guards<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_guard_in_turn"), NamedLockPool::new(pool));
     let lock = NamedLock::new(&*name).unwrap().timeout(SOON);
     let section = async |wait| {
@@ -91,6 +91,6 @@ async fn by_a_guard_in_turn<P: ConnectionPool<Db>>(pool: P) {
 }
 
 testkit::nonblocking::on_either_pool! {
-    a_section_is_dropped_at_each_await => in_turn(1);
-    a_guard_is_dropped_at_each_await => by_a_guard_in_turn(1);
+    dropping_a_section_at_any_await_frees_the_lock_and_leaves_the_pool_usable => drop_pool_sections(1);
+    dropping_a_guard_at_any_await_frees_the_lock_and_leaves_the_pool_usable => drop_pool_guards(1);
 }

@@ -21,16 +21,16 @@ use tokio::{
 };
 
 /// How many closing sessions a pool may have beyond its size.
-const CLOSING: usize = 16;
+const MAX_CLOSING: usize = 16;
 const SECOND: Duration = Duration::from_secs(1);
 
 type Locks = NamedLockPool<Pool<AsyncDbConnection>, Db>;
 
 fn locks_in(database: &Database) -> Locks {
-    NamedLockPool::new(Pool::builder(Manager::new(database.tcp_url())).max_size(CLOSING + 1).build().unwrap())
+    NamedLockPool::new(Pool::builder(Manager::new(database.tcp_url())).max_size(MAX_CLOSING + 1).build().unwrap())
 }
 
-async fn pass(locks: &Locks, name: &str, timeout: Duration) -> Result<(), NamedLockError> {
+async fn run_empty_section(locks: &Locks, name: &str, timeout: Duration) -> Result<(), NamedLockError> {
     locks.with_named_lock(name, timeout, async |_| Ok(())).await
 }
 
@@ -41,12 +41,12 @@ fn waiting_sessions(database: &Database) -> usize {
 }
 
 #[tokio::test]
-async fn sixteen_give_their_slots_back_at_once_and_the_next_one_after_more_than_a_second() {
+async fn sixteen_dropped_waits_free_their_pool_slots_within_a_second_and_the_seventeenth_takes_longer() {
     let (locks, _database) = loop {
         let (database, mut elsewhere) = (database(), connect());
-        let (locks, names) = (locks_in(&database), [(); CLOSING + 1].map(|()| fresh("closing")));
+        let (locks, names) = (locks_in(&database), [(); MAX_CLOSING + 1].map(|()| fresh("closing")));
         names.iter().for_each(|name| assert_eq!(get_lock(&mut elsewhere, name, 0), Some(1)));
-        let mut waits = names.each_ref().map(|name| Box::pin(pass(&locks, name, LONG)));
+        let mut waits = names.each_ref().map(|name| Box::pin(run_empty_section(&locks, name, LONG)));
         let all = poll_fn(|cx| -> Poll<()> {
             assert!(waits.iter_mut().all(|wait| wait.as_mut().poll(cx).is_pending()));
             Poll::Pending
@@ -67,13 +67,13 @@ async fn sixteen_give_their_slots_back_at_once_and_the_next_one_after_more_than_
 }
 
 #[tokio::test]
-async fn a_wait_is_kept_for_a_queued_task_and_ends_with_its_timeout() {
+async fn a_dropped_wait_continues_for_a_queued_task_until_that_task_times_out() {
     let (database, name) = (database(), fresh("kept"));
     let (locks, _elsewhere) = (locks_in(&database), hold_elsewhere(&name));
-    let mut first = Box::pin(pass(&locks, &name, LONG));
+    let mut first = Box::pin(run_empty_section(&locks, &name, LONG));
     drop_once(&mut first, "the first to wait", || waiting_sessions(&database) == 1).await;
     time::pause();
-    let mut second = Box::pin(pass(&locks, &name, SECOND / 10));
+    let mut second = Box::pin(run_empty_section(&locks, &name, SECOND / 10));
     assert!(polled(1, &mut second).await.is_none(), "it is in line");
     drop(first);
     yield_now().await;

@@ -10,7 +10,7 @@ use testkit::{
 };
 
 #[tokio::test]
-async fn a_transaction_is_committed_exactly_if_it_ends_as_ok_or_lost() {
+async fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
     let mut observer = connect().await;
     let table = table(&mut observer).await;
     for succeeds in [false, true] {

@@ -13,9 +13,9 @@ use testkit::{
 
 const TIMEOUT: Duration = Duration::from_millis(300);
 
-async fn assert_waits<T, E>(section: impl Future<Output = Result<T, E>>) {
-    let made = Instant::now();
-    until("the timeout to pass", || made.elapsed() > TIMEOUT).await;
+async fn assert_waits_full_timeout<T, E>(section: impl Future<Output = Result<T, E>>) {
+    let created = Instant::now();
+    until("the timeout to pass", || created.elapsed() > TIMEOUT).await;
     let polled = Instant::now();
     assert!(section.await.is_err());
     assert!(polled.elapsed() >= TIMEOUT, "{:?}", polled.elapsed());
@@ -26,8 +26,8 @@ async fn a_future_that_is_awaited_late_has_its_whole_timeout() {
     let (name, locks, mut conn) = (fresh("b"), NamedLockPool::new(bb8_of(10).await), connect().await);
     let (_elsewhere, done) = (hold_elsewhere(&name), || Ok::<_, NamedLockError>(()));
     let lock = NamedLock::all_of([&fresh("a"), &name]).unwrap().timeout(TIMEOUT);
-    assert_waits(locks.with_named_lock(&name, TIMEOUT, async |_| done())).await;
-    assert_waits(locks.run_transaction(&lock, async |_| done())).await;
-    assert_waits(lock.run(&mut conn, async |_| done())).await;
-    assert_waits(lock.acquire(conn)).await;
+    assert_waits_full_timeout(locks.with_named_lock(&name, TIMEOUT, async |_| done())).await;
+    assert_waits_full_timeout(locks.run_transaction(&lock, async |_| done())).await;
+    assert_waits_full_timeout(lock.run(&mut conn, async |_| done())).await;
+    assert_waits_full_timeout(lock.acquire(conn)).await;
 }

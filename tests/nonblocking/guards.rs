@@ -18,7 +18,7 @@ use testkit::{
 };
 use tokio::runtime::Runtime;
 
-async fn is_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
+async fn assert_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
     let (name, id) = (fresh("guard"), id(&mut conn).await);
     let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert_eq!((guard.connection_id().get(), holder(&name)), (id, Some(id)));
@@ -32,13 +32,14 @@ async fn is_held_until_released<C: OwnedConnection<Db>>(mut conn: C) -> C {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guard_holds_its_lock_until_it_is_released_and_gives_the_connection_back() {
-    drop(is_held_until_released(connect().await).await);
-    drop(is_held_until_released(bb8_of(1).await.get_owned().await.unwrap()).await);
-    let conn = tokio::spawn(async { is_held_until_released(deadpool_of(1).get().await.unwrap()).await }).await.unwrap();
-    drop(is_held_until_released(conn).await);
+    drop(assert_held_until_released(connect().await).await);
+    drop(assert_held_until_released(bb8_of(1).await.get_owned().await.unwrap()).await);
+    let conn =
+        tokio::spawn(async { assert_held_until_released(deadpool_of(1).get().await.unwrap()).await }).await.unwrap();
+    drop(assert_held_until_released(conn).await);
 }
 
-async fn frees_when_dropped(conn: impl OwnedConnection<Db>) {
+async fn assert_drop_frees_the_lock(conn: impl OwnedConnection<Db>) {
     let name = fresh("dropped");
     let guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     assert!(holder(&name).is_some());
@@ -49,14 +50,14 @@ async fn frees_when_dropped(conn: impl OwnedConnection<Db>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guard_that_is_dropped_frees_its_lock_and_its_place_in_the_pool() {
     let (bb8, deadpool) = (bb8_of(1).await, deadpool_of(1));
-    frees_when_dropped(connect().await).await;
-    frees_when_dropped(bb8.get_owned().await.unwrap()).await;
-    frees_when_dropped(deadpool.get().await.unwrap()).await;
-    drop(is_held_until_released(bb8.get_owned().await.unwrap()).await);
-    drop(is_held_until_released(deadpool.get().await.unwrap()).await);
+    assert_drop_frees_the_lock(connect().await).await;
+    assert_drop_frees_the_lock(bb8.get_owned().await.unwrap()).await;
+    assert_drop_frees_the_lock(deadpool.get().await.unwrap()).await;
+    drop(assert_held_until_released(bb8.get_owned().await.unwrap()).await);
+    drop(assert_held_until_released(deadpool.get().await.unwrap()).await);
 }
 
-async fn leaves_the_line_when_dropped(mut conn: impl OwnedConnection<Db>) {
+async fn assert_dropped_acquire_ends_the_session(mut conn: impl OwnedConnection<Db>) {
     let (name, id) = (fresh("in_line"), id(&mut conn).await);
     let elsewhere = hold_elsewhere(&name);
     let acquire = NamedLock::new(&*name).unwrap().timeout(LONG).acquire(conn);
@@ -66,14 +67,14 @@ async fn leaves_the_line_when_dropped(mut conn: impl OwnedConnection<Db>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acquire_that_is_dropped_leaves_the_line() {
-    leaves_the_line_when_dropped(connect().await).await;
-    leaves_the_line_when_dropped(bb8_of(1).await.get_owned().await.unwrap()).await;
-    leaves_the_line_when_dropped(deadpool_of(1).get().await.unwrap()).await;
+async fn dropping_a_waiting_acquire_ends_its_session() {
+    assert_dropped_acquire_ends_the_session(connect().await).await;
+    assert_dropped_acquire_ends_the_session(bb8_of(1).await.get_owned().await.unwrap()).await;
+    assert_dropped_acquire_ends_the_session(deadpool_of(1).get().await.unwrap()).await;
 }
 
 #[tokio::test]
-async fn a_lock_that_is_busy_gives_the_connection_back() {
+async fn acquiring_a_busy_lock_returns_the_connection_in_the_error() {
     let (name, mut conn) = (fresh("busy"), connect().await);
     let (id, elsewhere) = (id(&mut conn).await, hold_elsewhere(&name));
     let GuardError { mut conn, error, .. } = NamedLock::new(&*name).unwrap().no_wait().acquire(conn).await.unwrap_err();
@@ -96,7 +97,7 @@ async fn a_guard_whose_session_is_killed_is_lost_when_it_is_released() {
 }
 
 #[tokio::test]
-async fn a_transaction_left_open_is_rolled_back_and_told() {
+async fn a_transaction_left_open_is_reported_at_the_release() {
     let name = fresh("left_open");
     let mut guard = NamedLock::new(&*name).unwrap().acquire(connect().await).await.unwrap();
     begin(&mut *guard).await.unwrap();
@@ -106,7 +107,7 @@ async fn a_transaction_left_open_is_rolled_back_and_told() {
 }
 
 #[tokio::test]
-async fn a_guard_has_transactions_and_sections_over_other_locks() {
+async fn a_guard_can_run_transactions_and_sections_over_other_locks() {
     let (name, other) = (fresh("outer"), fresh("inner"));
     let mut guard = NamedLock::new(&*name).unwrap().acquire(connect().await).await.unwrap();
     let rolled_back: QueryResult<()> = guard.transaction(async |_| Err(Error::RollbackTransaction)).await;
@@ -119,7 +120,7 @@ async fn a_guard_has_transactions_and_sections_over_other_locks() {
 }
 
 #[tokio::test]
-async fn a_guard_that_is_forgotten_is_in_no_pool() {
+async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_pool() {
     let (name, pool) = (fresh("forgotten"), bb8_of(2).await);
     let guard = NamedLock::new(&*name).unwrap().acquire(pool.get_owned().await.unwrap()).await.unwrap();
     let id = guard.connection_id().get();
@@ -134,7 +135,7 @@ async fn a_guard_that_is_forgotten_is_in_no_pool() {
 
 /// bb8 replaces what is closed, in a task.
 #[test]
-fn a_guard_that_is_dropped_outside_its_runtime_costs_the_pool_no_slot() {
+fn dropping_a_guard_outside_its_runtime_does_not_shrink_the_pool() {
     let runtime = Runtime::new().unwrap();
     let pool = runtime.block_on(async {
         let builder = Pool::builder().max_size(2).min_idle(1).connection_timeout(SOON);

@@ -45,16 +45,16 @@ impl Interrupted {
         NamedLock::new(&*self.name).unwrap().timeout(SOON)
     }
 
-    fn both(&self) -> NamedLock {
+    fn two_locks(&self) -> NamedLock {
         NamedLock::all_of([&*self.name, &*fresh("too")]).unwrap()
     }
 
-    fn limited(&self) -> NamedLock {
+    fn lock_with_idle_limit(&self) -> NamedLock {
         self.lock().reentrant().idle_limit(SOON * 2)
     }
 
     /// It was interrupted, nothing is held, and the session is as it was.
-    async fn assert_unharmed(&self, place: &str, conn: &mut AsyncDbConnection) {
+    async fn assert_recovered(&self, place: &str, conn: &mut AsyncDbConnection) {
         assert_eq!(self.proxy.interrupted(), self.times, "{place}");
         assert_free(&self.name);
         let now = (id(conn).await, wait_timeout(conn).await);
@@ -67,19 +67,19 @@ async fn wait_timeout(conn: &mut AsyncDbConnection) -> i64 {
 }
 
 #[tokio::test]
-async fn a_section_is_ok_however_often_its_release_is_interrupted() {
+async fn a_section_succeeds_if_its_release_is_interrupted_repeatedly() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
-        for lock in [interrupted.lock(), interrupted.both()] {
+        for lock in [interrupted.lock(), interrupted.two_locks()] {
             let outcome: Outcome<_> = lock.run(&mut conn, async |_| interrupted.interrupt("")).await;
             assert!(outcome.is_ok(), "{lock:?}, interrupted {times} times: {outcome:?}");
-            interrupted.assert_unharmed("the release", &mut conn).await;
+            interrupted.assert_recovered("the release", &mut conn).await;
         }
     }
 }
 
 #[tokio::test]
-async fn a_section_with_an_idle_limit_is_ok_however_often_its_timeouts_are_interrupted() {
+async fn a_section_with_an_idle_limit_succeeds_if_its_wait_timeout_statements_are_interrupted_repeatedly() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
         for (place, before, within) in [
@@ -96,15 +96,15 @@ async fn a_section_with_an_idle_limit_is_ok_however_often_its_timeouts_are_inter
                 }
                 Ok(())
             };
-            let outcome: Outcome<_> = interrupted.limited().run(&mut conn, work).await;
+            let outcome: Outcome<_> = interrupted.lock_with_idle_limit().run(&mut conn, work).await;
             assert!(outcome.is_ok(), "{place}, interrupted {times} times: {outcome:?}");
-            interrupted.assert_unharmed(place, &mut conn).await;
+            interrupted.assert_recovered(place, &mut conn).await;
         }
     }
 }
 
 #[tokio::test]
-async fn a_re_entrant_section_is_ok_however_often_its_queries_are_interrupted() {
+async fn a_reentrant_section_succeeds_if_its_queries_are_interrupted_repeatedly() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
         let outcome: Outcome<_> = interrupted
@@ -117,12 +117,12 @@ async fn a_re_entrant_section_is_ok_however_often_its_queries_are_interrupted() 
             })
             .await;
         assert!(outcome.is_ok(), "interrupted {times} times: {outcome:?}");
-        interrupted.assert_unharmed("the check at its end", &mut conn).await;
+        interrupted.assert_recovered("the check at its end", &mut conn).await;
     }
 }
 
 #[tokio::test]
-async fn pings_that_are_interrupted_are_no_loss() {
+async fn interrupted_pings_do_not_count_as_a_lost_lock() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
         let outcome: Outcome<_> = interrupted
@@ -138,22 +138,22 @@ async fn pings_that_are_interrupted_are_no_loss() {
             })
             .await;
         assert!(outcome.is_ok(), "interrupted {times} times: {outcome:?}");
-        interrupted.assert_unharmed("a ping", &mut conn).await;
+        interrupted.assert_recovered("a ping", &mut conn).await;
 
-        for lock in [interrupted.lock(), interrupted.both()] {
+        for lock in [interrupted.lock(), interrupted.two_locks()] {
             let guard = lock.acquire(conn).await.unwrap();
             interrupted.interrupt("").unwrap();
             let watched = guard.keep_alive(Duration::from_millis(1)).await.unwrap();
             until("the interrupts", || interrupted.proxy.interrupted() == times).await;
             assert!(!watched.is_lost(), "interrupted {times} times");
             conn = watched.into_guard().await.release().await.unwrap();
-            interrupted.assert_unharmed("a ping of a guard", &mut conn).await;
+            interrupted.assert_recovered("a ping of a guard", &mut conn).await;
         }
     }
 }
 
 #[tokio::test]
-async fn a_roll_back_is_sent_again_however_often_it_is_interrupted() {
+async fn an_interrupted_rollback_is_retried() {
     for times in TIMES {
         let (interrupted, mut conn) = Interrupted::new(times).await;
         let failed = interrupted.lock().run_transaction(&mut conn, async |_| {
@@ -162,7 +162,7 @@ async fn a_roll_back_is_sent_again_however_often_it_is_interrupted() {
         });
         let error = failed.await.unwrap_err();
         assert!(matches!(error, NamedLockError::Database(diesel::result::Error::NotFound)), "{times}: {error:?}");
-        interrupted.assert_unharmed("the roll-back of a transaction", &mut conn).await;
+        interrupted.assert_recovered("the roll-back of a transaction", &mut conn).await;
 
         for sql in ["", "ROLLBACK"] {
             let left_open: Outcome<_> = interrupted
@@ -177,7 +177,7 @@ async fn a_roll_back_is_sent_again_however_often_it_is_interrupted() {
                 other => panic!("interrupted {times} times: {other:?}"),
             };
             assert_eq!(depth, Some(1));
-            interrupted.assert_unharmed("the roll-back of what was left open", &mut conn).await;
+            interrupted.assert_recovered("the roll-back of what was left open", &mut conn).await;
             interrupted
                 .lock()
                 .run_transaction(&mut conn, async |_| Outcome::Ok(()))
@@ -201,7 +201,7 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
             })
             .await;
         assert!(matches!(written, Err(NamedLockError::Database(_))), "{times}: {written:?}");
-        interrupted.assert_unharmed("the commit of a transaction", &mut conn).await;
+        interrupted.assert_recovered("the commit of a transaction", &mut conn).await;
         begin(&mut conn).await.unwrap();
         assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
     }
@@ -209,7 +209,7 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
 
 /// Diesel's own statement is interrupted, and so is every attempt of the crate at a `ROLLBACK`.
 #[tokio::test]
-async fn a_transaction_that_can_not_be_rolled_back_is_not_left_to_the_next_one() {
+async fn a_transaction_that_cannot_be_rolled_back_is_not_committed_by_the_next_begin() {
     for outcome in [Ok(()), Err(diesel::result::Error::NotFound)] {
         let (interrupted, mut conn) = Interrupted::new(1 + ATTEMPTS).await;
         let table = table(&mut conn).await;
@@ -227,18 +227,18 @@ async fn a_transaction_that_can_not_be_rolled_back_is_not_left_to_the_next_one()
 
 /// The transaction around it may commit what the closure has written.
 #[tokio::test]
-async fn a_savepoint_that_stays_is_reported_in_place_of_the_works_error() {
+async fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_error_of_the_closure() {
     let (interrupted, conn) = Interrupted::new(1).await;
     let mut guard = interrupted.lock().acquire(conn).await.unwrap();
     begin(&mut *guard).await.unwrap();
     interrupted.interrupt("ROLLBACK TO").unwrap();
-    let told = guard.transaction(async |_| Err::<(), _>(diesel::result::Error::NotFound)).await;
-    assert!(matches!(told, Err(diesel::result::Error::DatabaseError(..))), "{told:?}");
+    let reported = guard.transaction(async |_| Err::<(), _>(diesel::result::Error::NotFound)).await;
+    assert!(matches!(reported, Err(diesel::result::Error::DatabaseError(..))), "{reported:?}");
 }
 
 /// The session lives, so its release could succeed although the loss was reported.
 #[tokio::test]
-async fn a_section_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
+async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, mut conn) = Interrupted::new(ATTEMPTS).await;
     let section = interrupted.lock().run(&mut conn, async |conn| {
         interrupted.interrupt("")?;
@@ -255,7 +255,7 @@ async fn a_section_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
 }
 
 #[tokio::test]
-async fn a_guard_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
+async fn a_guard_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, conn) = Interrupted::new(ATTEMPTS).await;
     let guard = interrupted.lock().acquire(conn).await.unwrap();
     interrupted.interrupt("IS_USED_LOCK").unwrap();
@@ -267,15 +267,15 @@ async fn a_guard_whose_ping_is_interrupted_beyond_the_bound_is_lost() {
 }
 
 #[tokio::test]
-async fn a_section_that_does_not_get_its_lock_restores_the_timeouts() {
+async fn a_section_that_does_not_get_its_lock_restores_wait_timeout() {
     let (interrupted, mut conn) = Interrupted::new(0).await;
     let _elsewhere = hold_elsewhere(&interrupted.name);
-    assert_eq!(interrupted.limited().try_run(&mut conn, async |_| Outcome::Ok(())).await.unwrap(), None);
+    assert_eq!(interrupted.lock_with_idle_limit().try_run(&mut conn, async |_| Outcome::Ok(())).await.unwrap(), None);
     assert_eq!(wait_timeout(&mut conn).await, interrupted.wait_timeout);
 }
 
 #[tokio::test]
-async fn sections_are_right_in_a_session_that_selects_no_rows_by_default() {
+async fn sections_work_with_an_sql_select_limit_of_zero() {
     let (name, mut conn) = (fresh("no_rows"), connect().await);
     let own = id(&mut conn).await;
     conn.batch_execute("SET SESSION sql_select_limit = 0").await.unwrap();

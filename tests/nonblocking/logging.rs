@@ -26,12 +26,12 @@ fn the_acquire_and_the_release_are_logged_at_debug() {
 }
 
 #[test]
-fn a_cancellation_is_a_warning() {
+fn a_cancellation_is_logged_as_a_warning() {
     assert_eq!(levels_of(async |lock| drop(lock.acquire(connect().await).await)), [Debug, Warn]);
 }
 
 #[test]
-fn a_panic_in_a_pool_is_a_release_and_no_cancellation() {
+fn a_panic_in_a_pool_section_is_logged_as_a_release_and_not_as_a_cancellation() {
     let section = async |lock: NamedLock| {
         let locks = NamedLockPool::new(deadpool_of(1));
         locks.run(&lock, async |_| -> QueryResult<()> { panic_on_purpose() }).await.unwrap();

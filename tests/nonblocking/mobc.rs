@@ -28,7 +28,7 @@ async fn mobc_keeps_a_healthy_connection_whose_section_has_ended() {
 }
 
 #[tokio::test]
-async fn mobc_keeps_neither_lock_nor_session_of_a_dropped_section() {
+async fn dropping_a_section_on_a_mobc_connection_frees_the_lock_and_ends_the_session() {
     let (name, pool) = (fresh("mobc"), mobc_of_one());
     let mut conn = pool.get().await.unwrap();
     let session = id(&mut conn).await;

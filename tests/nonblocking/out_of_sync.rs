@@ -42,7 +42,7 @@ async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) 
 
 /// The last `KILL` can't be sent then, so the connection is closed.
 #[tokio::test]
-async fn rows_that_the_closure_leaves_unread_keep_the_lock_no_longer_than_the_section() {
+async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock() {
     let (name, mut plain, pool) = (fresh("unread"), connect().await, deadpool_of(1));
     leave_rows_unread(&mut plain, &name).await;
     assert_free_soon(&name);
@@ -53,7 +53,7 @@ async fn rows_that_the_closure_leaves_unread_keep_the_lock_no_longer_than_the_se
 }
 
 /// The next task does not wait for a statement that may take long.
-async fn is_killed_at_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
+async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks, mut other) = (fresh("stuck"), NamedLockPool::new(pool), connect().await);
     let table = table(&mut other).await;
     other.batch_execute(&format!("INSERT INTO {table} VALUES (1)")).await.unwrap();
@@ -88,18 +88,18 @@ async fn is_killed_at_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_is_lost_at_a_statement_is_killed_for_the_next_task_on_bb8() {
-    is_killed_at_a_dropped_statement(bb8_of(2).await).await;
+async fn the_next_task_does_not_wait_for_a_dropped_statement_on_bb8() {
+    assert_next_task_runs_after_a_dropped_statement(bb8_of(2).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_is_lost_at_a_statement_is_killed_for_the_next_task_on_deadpool() {
-    is_killed_at_a_dropped_statement(deadpool_of(2)).await;
+async fn the_next_task_does_not_wait_for_a_dropped_statement_on_deadpool() {
+    assert_next_task_runs_after_a_dropped_statement(deadpool_of(2)).await;
 }
 
 /// The driver takes it for the statement that is prepared next, if that has as many parameters.
 #[tokio::test]
-async fn a_statement_that_was_cancelled_while_it_was_prepared_is_not_executed_for_the_release() {
+async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_the_release() {
     let (name, mut conn, mut other) = (fresh("prepared"), connect_slowly_to(server().tcp_url()).await, connect().await);
     let table = fresh("four_columns");
     let create = format!("CREATE TABLE {table} (a BIGINT, b BIGINT, c VARCHAR(64), d VARCHAR(64))");
@@ -119,7 +119,7 @@ async fn a_statement_that_was_cancelled_while_it_was_prepared_is_not_executed_fo
 
 /// In debug builds, `diesel-async` panics at the next statement of a transaction.
 #[tokio::test]
-async fn a_transaction_whose_own_statement_was_dropped_is_an_error_and_no_panic() {
+async fn dropping_a_savepoint_statement_fails_the_transaction_without_a_panic() {
     let (name, mut conn) = (fresh("savepoint"), connect_slowly_to(server().tcp_url()).await);
     let outcome: QueryResult<()> = conn
         .with_named_lock_transaction(&*name, SOON, async |conn| {

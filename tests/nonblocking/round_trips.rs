@@ -33,7 +33,7 @@ async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {
 }
 
 /// What happened between the last two, besides what the counting itself adds.
-fn besides_counting([first, second, third]: [Counts; 3]) -> Counts {
+fn without_counting_overhead([first, second, third]: [Counts; 3]) -> Counts {
     std::array::from_fn(|index| third[index] - second[index] - (second[index] - first[index]))
 }
 
@@ -42,7 +42,7 @@ async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnecti
     let mut conn = work(connect().await).await;
     let counting = [statement_counts(&mut conn).await, statement_counts(&mut conn).await];
     let mut conn = work(conn).await;
-    besides_counting([counting[0], counting[1], statement_counts(&mut conn).await])
+    without_counting_overhead([counting[0], counting[1], statement_counts(&mut conn).await])
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_section_with_a_transaction_is_four_round_trips() {
 }
 
 #[tokio::test]
-async fn trying_in_vain_is_one_round_trip_and_trying_with_success_is_two() {
+async fn a_failed_try_is_one_round_trip_and_a_successful_try_is_two() {
     let (busy, free) = (fresh("cost_busy"), fresh("cost_free"));
     let _elsewhere = hold_elsewhere(&busy);
     for (name, ran, round_trips) in [(&busy, None, 1), (&free, Some(()), 2)] {
@@ -98,7 +98,7 @@ async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
 }
 
 #[tokio::test]
-async fn a_lock_that_is_handed_on_is_one_round_trip() {
+async fn a_hand_off_is_one_round_trip() {
     // On a busy machine, two sections may take longer than the lock goes from task to task by default.
     let locks = NamedLockPool::builder(bb8_of(1).await).max_hand_off_time(LONG).build();
     let name = fresh("cost_hand_off");
@@ -113,5 +113,5 @@ async fn a_lock_that_is_handed_on_is_one_round_trip() {
     };
     // The first hand-off prepares its query.
     let (_, [first, second], [third, _]) = join!(section(2), section(1), section(0));
-    assert_eq!(besides_counting([first, second, third]), [1, 0, 0, 0]);
+    assert_eq!(without_counting_overhead([first, second, third]), [1, 0, 0, 0]);
 }

@@ -64,14 +64,14 @@ async fn in_generic_code<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -
 }
 
 #[tokio::test]
-async fn a_generic_function_borrows_what_it_needs() {
+async fn a_section_in_a_generic_function_can_borrow_its_name_and_run_a_transaction() {
     let name = fresh("generic");
     assert_eq!(in_generic_code(&mut connect().await, &name).await, Ok(7));
     assert_free(&name);
 }
 
 #[tokio::test]
-async fn the_error_of_the_closure_comes_back_and_the_lock_is_free() {
+async fn the_error_of_the_closure_is_returned_and_the_lock_is_free() {
     let (name, mut conn) = (fresh("failed"), connect().await);
     let outcome = conn.with_named_lock(&*name, SOON, async |_| Err::<(), _>(Error::NotFound)).await;
     assert_eq!(outcome, Err(Error::NotFound));
@@ -135,7 +135,7 @@ async fn a_transaction_is_committed_before_the_release_and_rolled_back_for_an_er
 }
 
 #[tokio::test]
-async fn a_transaction_left_open_is_rolled_back_and_told() {
+async fn a_transaction_left_open_is_rolled_back_and_reported() {
     let (name, mut conn) = (fresh("left_open"), connect().await);
     let lock = NamedLock::new(&*name).unwrap();
     let outcome = lock.run(&mut conn, async |conn| Ok(begin(conn).await?)).await;
@@ -145,7 +145,7 @@ async fn a_transaction_left_open_is_rolled_back_and_told() {
 }
 
 #[tokio::test]
-async fn a_session_that_is_killed_inside_is_lost() {
+async fn a_section_whose_session_is_killed_is_lost() {
     let (name, mut conn) = (fresh("killed"), connect().await);
     let outcome = conn
         .with_named_lock(&*name, SOON, async |conn| {
@@ -188,7 +188,7 @@ async fn several_locks_are_held_together() {
 }
 
 #[tokio::test]
-async fn a_section_keeps_its_value_although_the_lock_was_released_by_hand() {
+async fn a_section_returns_its_value_and_lost_if_the_closure_releases_the_lock_with_raw_sql() {
     let (name, mut conn) = (fresh("by_hand"), connect().await);
     let section = NamedLock::new(&*name)
         .unwrap()
@@ -224,11 +224,11 @@ async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
 }
 
 #[tokio::test]
-async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothing() {
+async fn dropping_keep_alive_while_between_two_pings_keeps_the_section_and_the_session() {
     let (name, mut conn) = (fresh("between_pings"), connect().await);
     let own = id(&mut conn).await;
     let section = conn.with_named_lock(&*name, SOON, async |conn| {
-        let is_responded = AtomicBool::new(false);
+        let has_response = AtomicBool::new(false);
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
                 let start = Instant::now();
@@ -236,7 +236,7 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
                 // one is under way.
                 poll_fn(|_| -> Poll<()> {
                     let elapsed = start.elapsed();
-                    is_responded.store(watch.silent_for() < elapsed, Ordering::Relaxed);
+                    has_response.store(watch.silent_for() < elapsed, Ordering::Relaxed);
                     Poll::Pending
                 })
                 .await
@@ -244,7 +244,7 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
             let mut computing = pin!(computing);
             let responded = poll_fn(|cx| {
                 let _ = computing.as_mut().poll(cx);
-                if AtomicBool::load(&is_responded, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
+                if AtomicBool::load(&has_response, Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
             });
             tokio::time::timeout(PATIENCE, responded).await.expect("a response to a ping");
         }
@@ -256,14 +256,14 @@ async fn a_computation_that_is_dropped_between_two_pings_costs_its_section_nothi
 }
 
 #[tokio::test]
-async fn an_invalid_name_is_refused_and_the_connection_serves() {
+async fn an_invalid_name_is_refused_and_the_connection_stays_usable() {
     let mut conn = connect().await;
     let outcome = conn.with_named_lock("", SOON, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");
     assert_eq!(number(&mut conn, "SELECT 3 AS number").await, 3);
     let section = conn.with_named_lock(fresh("asked"), SOON, async |conn| {
-        let asked = conn.still_holds("").await;
-        assert!(matches!(asked, Err(NamedLockError::InvalidName(_))), "{asked:?}");
+        let checked = conn.still_holds("").await;
+        assert!(matches!(checked, Err(NamedLockError::InvalidName(_))), "{checked:?}");
         Ok::<_, NamedLockError>(())
     });
     section.await.unwrap();
@@ -274,7 +274,7 @@ fn panics_before_its_future<C>(_: &mut C) -> Ready<QueryResult<()>> {
 }
 
 #[tokio::test]
-async fn a_panic_of_the_call_of_the_closure_releases_the_lock_and_keeps_the_session() {
+async fn a_panic_before_the_closure_returns_its_future_releases_the_lock_and_keeps_the_session() {
     let (name, mut conn) = (fresh("called"), connect().await);
     let before = id(&mut conn).await;
     {

@@ -13,9 +13,9 @@ use testkit::{
 };
 
 use crate::storm::{
-    cut::Cut,
+    drop_point::DropPoint,
     source::{Plain, Source},
-    work::{ROWS, assert_responses},
+    work::{ROWS, assert_in_sync},
 };
 
 const SECTIONS: usize = 150;
@@ -35,7 +35,7 @@ impl Statement {
 
     async fn run<C: NamedLockConnection<Db>>(self, conn: &mut C, table: &str) -> QueryResult<()> {
         match self {
-            Self::Select => assert_responses(conn).await,
+            Self::Select => assert_in_sync(conn).await,
             Self::Sleep => drop(sql_query("SELECT SLEEP(0.002)").execute(conn).await?),
             Self::Transaction => {
                 let insert = format!("INSERT INTO {table} VALUES (1)");
@@ -48,7 +48,7 @@ impl Statement {
 }
 
 /// What the closure asks this crate afterwards: the truth, or nothing.
-async fn go_on<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
+async fn use_lock_after_drop<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
     match fastrand::u8(..3) {
         0 => {}
         1 => {
@@ -58,13 +58,13 @@ async fn go_on<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
         _ => {
             let inner = lock.clone().reentrant();
             // What it returns may be any error; that it runs its closure on a connection out of step may not be.
-            let _: Result<(), NamedLockError> = inner.run(conn, async |conn| responses(conn).await).await;
+            let _: Result<(), NamedLockError> = inner.run(conn, async |conn| check_response(conn).await).await;
         }
     }
 }
 
-async fn responses<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
-    assert_responses(conn).await;
+async fn check_response<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
+    assert_in_sync(conn).await;
     Ok(())
 }
 
@@ -74,15 +74,15 @@ async fn drop_statements<S: Source>(source: S) {
     let (mut dropped_count, mut lost_count) = (0, 0);
     for _ in 0..SECTIONS {
         let mut conn = source.get().await;
-        assert_responses(&mut conn).await;
-        let (statement, cut) = (Statement::random(), Cut::random(6));
+        assert_in_sync(&mut conn).await;
+        let (statement, drop_point) = (Statement::random(), DropPoint::random(6));
         let mut is_dropped = false;
         let section = lock.run(&mut conn, async |conn| {
-            match cut.apply(statement.run(conn, &table), || {}).await {
+            match drop_point.apply(statement.run(conn, &table), || {}).await {
                 Some(ended) => ended?,
                 None => {
                     is_dropped = true;
-                    go_on(conn, &lock).await;
+                    use_lock_after_drop(conn, &lock).await;
                 }
             }
             Ok::<_, NamedLockError>(())
@@ -93,13 +93,13 @@ async fn drop_statements<S: Source>(source: S) {
         match outcome {
             Ok(()) => {}
             Err(NamedLockError::Lost { .. } | NamedLockError::TransactionLeftOpen { .. }) if is_dropped => {}
-            other => panic!("{statement:?}, {cut:?}: {other:?}"),
+            other => panic!("{statement:?}, {drop_point:?}: {other:?}"),
         }
         // In step, or refused.
-        match lock.run(&mut conn, async |conn| responses(conn).await).await {
+        match lock.run(&mut conn, async |conn| check_response(conn).await).await {
             Ok(()) => {}
             Err(NamedLockError::Broken { .. }) if is_dropped => {}
-            other => panic!("{statement:?}, {cut:?}: {other:?}"),
+            other => panic!("{statement:?}, {drop_point:?}: {other:?}"),
         }
     }
     println!("{dropped_count} statements dropped, {lost_count} sections lost");

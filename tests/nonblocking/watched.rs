@@ -15,14 +15,14 @@ use testkit::{
 };
 use tokio::time::timeout;
 
-const OFTEN: Duration = Duration::from_millis(50);
+const PING_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn acquire(name: &str, idle_limit: Duration) -> NamedLockGuard<AsyncDbConnection> {
     NamedLock::new(name).unwrap().idle_limit(idle_limit).acquire(connect().await).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_guard_that_is_watched_is_kept_beyond_its_idle_limit() {
+async fn a_watched_guard_keeps_its_lock_beyond_its_idle_limit() {
     // On a busy machine, pings may be seconds late.
     let (name, limit) = (fresh("kept"), Duration::from_secs(6));
     let watched = acquire(&name, limit).await.keep_alive(Duration::from_millis(300)).await.unwrap();
@@ -34,9 +34,9 @@ async fn a_guard_that_is_watched_is_kept_beyond_its_idle_limit() {
 }
 
 #[tokio::test]
-async fn a_loss_tells_itself_and_the_release_says_so() {
+async fn a_watched_guard_detects_a_killed_session_and_its_release_returns_lost() {
     let name = fresh("killed");
-    let watched = acquire(&name, LONG).await.keep_alive(OFTEN).await.unwrap();
+    let watched = acquire(&name, LONG).await.keep_alive(PING_INTERVAL).await.unwrap();
     kill(watched.connection_id().get());
     timeout(SOON, watched.lost()).await.expect("the loss is noticed");
     assert!(watched.is_lost() && watched.lost_for().is_some());
@@ -45,13 +45,13 @@ async fn a_loss_tells_itself_and_the_release_says_so() {
 }
 
 #[tokio::test]
-async fn a_network_partition_is_noticed_when_the_server_may_have_given_the_lock_away() {
+async fn a_network_partition_counts_as_a_loss_once_the_idle_limit_may_have_expired() {
     let (name, proxy) = (fresh("silent"), Proxy::to(server()));
     // Otherwise the client goes to the server's Unix socket, past the proxy.
     let url = format!("{}?prefer_socket=false", proxy.url());
     let conn = AsyncDbConnection::establish(&url).await.unwrap();
     let lock = NamedLock::new(&*name).unwrap().idle_limit(Duration::from_secs(5));
-    let watched = lock.acquire(conn).await.unwrap().keep_alive(OFTEN).await.unwrap();
+    let watched = lock.acquire(conn).await.unwrap().keep_alive(PING_INTERVAL).await.unwrap();
     proxy.partition();
     // If this thread runs late, `timeout` sees the loss before it looks at the time.
     let noticed = timeout(Duration::from_secs(9), watched.lost()).await;
@@ -71,7 +71,7 @@ async fn a_guard_whose_runtime_was_blocked_for_the_idle_limit_is_lost() {
 }
 
 #[tokio::test]
-async fn an_interval_that_is_too_long_is_refused_with_the_guard() {
+async fn a_zero_or_too_long_interval_is_refused_and_the_guard_is_returned() {
     let name = fresh("interval");
     let guard = acquire(&name, LONG).await;
     let guard = match guard.keep_alive(Duration::ZERO).await {
@@ -88,17 +88,17 @@ async fn an_interval_that_is_too_long_is_refused_with_the_guard() {
 #[tokio::test]
 async fn a_watched_guard_that_is_dropped_frees_its_lock() {
     let name = fresh("dropped");
-    let watched = acquire(&name, LONG).await.keep_alive(OFTEN).await.unwrap();
+    let watched = acquire(&name, LONG).await.keep_alive(PING_INTERVAL).await.unwrap();
     drop(watched);
     tokio::task::spawn_blocking(move || assert_free_soon(&name)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_guard_of_a_pool_is_watched_too() {
+async fn a_pooled_guard_can_be_kept_alive() {
     let (name, locks) = (fresh("pooled"), NamedLockPool::new(bb8_of(1).await));
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
-    let watched = guard.keep_alive(OFTEN).await.unwrap();
-    assert!(timeout(4 * OFTEN, watched.lost()).await.is_err());
+    let watched = guard.keep_alive(PING_INTERVAL).await.unwrap();
+    assert!(timeout(4 * PING_INTERVAL, watched.lost()).await.is_err());
     watched.into_guard().await.release().await.unwrap();
     assert_free(&name);
 }

@@ -23,7 +23,7 @@ async fn shop() -> (Shop, NamedLock, String) {
 }
 
 #[tokio::test]
-async fn the_connection_inside_holds_the_lock_until_the_closure_returns() {
+async fn the_inner_connection_holds_the_lock_until_the_closure_returns() {
     let (mut shop, lock, name) = shop().await;
     let task = tokio::spawn(async move {
         let seen = lock.run_within(&mut shop, |shop| &mut shop.0[0], async |_| QueryResult::Ok(holder(&name))).await;
@@ -34,7 +34,7 @@ async fn the_connection_inside_holds_the_lock_until_the_closure_returns() {
 }
 
 #[tokio::test]
-async fn a_transaction_left_open_and_a_swap_are_reported() {
+async fn a_transaction_left_open_and_a_swapped_connection_are_reported() {
     let (mut shop, lock, name) = shop().await;
     let outcome = lock.run_within(&mut shop, first, async |shop| Ok(begin(first(shop)).await?)).await;
     assert!(matches!(outcome, Err(NamedLockError::TransactionLeftOpen { .. })), "{outcome:?}");
@@ -56,7 +56,7 @@ async fn a_cancelled_section_frees_the_lock_while_the_outer_value_lives() {
 }
 
 #[tokio::test]
-async fn a_panic_frees_the_lock_even_if_the_connection_is_no_longer_found() {
+async fn a_panic_frees_the_lock_even_if_the_closure_has_removed_the_connection() {
     for connections_left in [2, 0] {
         let (shop, lock, name) = shop().await;
         let shop = Arc::new(Mutex::new(shop));

@@ -25,7 +25,7 @@ fn connect() -> Wrapper {
 }
 
 #[test]
-fn wrapped_several_locks_are_held_by_the_session_and_nested_sections_by_the_same() {
+fn several_locks_and_a_nested_section_are_held_by_the_same_session() {
     let (names, inner, mut conn) = ([fresh("b"), fresh("a")], fresh("inner"), connect());
     NamedLock::all_of(names.clone())
         .unwrap()
@@ -45,7 +45,7 @@ fn wrapped_several_locks_are_held_by_the_session_and_nested_sections_by_the_same
 }
 
 #[test]
-fn wrapped_a_panic_in_the_closure_releases_the_lock_and_the_connection_serves() {
+fn a_panic_in_the_closure_releases_the_lock_and_the_connection_stays_usable() {
     let (name, mut conn) = (fresh("panic"), connect());
     let section = || conn.with_named_lock(&*name, SOON, |_| -> Result<(), NamedLockError> { panic_on_purpose() });
     assert!(catch_unwind(AssertUnwindSafe(section)).is_err());
@@ -55,7 +55,7 @@ fn wrapped_a_panic_in_the_closure_releases_the_lock_and_the_connection_serves() 
 
 /// diesel-async sends no `ROLLBACK` after it.
 #[test]
-fn wrapped_a_transaction_whose_commit_is_interrupted_is_rolled_back() {
+fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     let (proxy, table) = (InterruptingProxy::to(server().tcp_url()), fresh("commit"));
     let mut conn = Wrapper::establish(&for_the_driver(proxy.url())).expect("a wrapped connection");
     conn.batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
@@ -73,7 +73,7 @@ fn wrapped_a_transaction_whose_commit_is_interrupted_is_rolled_back() {
 }
 
 #[test]
-fn wrapped_a_session_that_is_killed_inside_is_lost() {
+fn a_section_whose_session_is_killed_is_lost() {
     let (name, mut conn) = (fresh("killed"), connect());
     let outcome = conn.with_named_lock(&*name, SOON, |conn| {
         kill(id(conn));
@@ -84,7 +84,7 @@ fn wrapped_a_session_that_is_killed_inside_is_lost() {
 }
 
 #[tokio::test]
-async fn wrapped_connections_panic_on_a_worker_of_a_runtime_and_serve_in_spawn_blocking() {
+async fn connecting_panics_on_a_runtime_thread_but_a_section_works_in_spawn_blocking() {
     assert!(catch_unwind(connect).is_err());
     let name = fresh("spawn_blocking");
     let section = move || {
@@ -96,7 +96,7 @@ async fn wrapped_connections_panic_on_a_worker_of_a_runtime_and_serve_in_spawn_b
 
 /// diesel-async never closes a statement that it has cached, so each further one would stay on the server.
 #[test]
-fn wrapped_after_a_failed_statement_nothing_is_cached_again() {
+fn no_statement_is_cached_again_after_a_failed_statement() {
     let (database, name) = (testkit::database::database(), fresh("no_table"));
     let mut conn = Wrapper::establish(&database.tcp_url()).unwrap();
     let fail = |conn: &mut Wrapper| {

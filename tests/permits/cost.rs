@@ -19,7 +19,7 @@ fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
 }
 
 #[test]
-fn a_free_permit_costs_two_round_trips_and_each_further_one_one_more() {
+fn a_free_permit_costs_two_round_trips_and_each_further_permit_adds_one() {
     let (mut conn, name) = (connect(), fresh("cost"));
     for count in [1, 3, 64] {
         assert_eq!(round_trips(&mut conn, &permits(&name, count).permit()), (2, 0), "{count}");
@@ -39,7 +39,7 @@ fn a_shared_section_costs_two_round_trips_and_an_exclusive_one_fourteen() {
 }
 
 #[test]
-fn a_reentrant_exclusive_section_costs_one_round_trip_more_and_two_inside_another() {
+fn a_reentrant_exclusive_section_costs_fifteen_round_trips_or_two_if_nested() {
     let (mut conn, name) = (connect(), fresh("reentrant_cost"));
     let exclusive = SharedLock::new(&*name).unwrap().exclusive();
     let reentrant = exclusive.clone().reentrant();
@@ -54,7 +54,7 @@ fn a_reentrant_exclusive_section_costs_one_round_trip_more_and_two_inside_anothe
 
 /// The first in line asks some 20 times a second, once it has waited for a second. Those behind it don't ask at all.
 #[test]
-fn one_session_of_a_line_asks_again_and_again() {
+fn only_the_first_waiter_polls_and_at_a_bounded_rate() {
     let name = fresh("polls");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));

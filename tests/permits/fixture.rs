@@ -44,15 +44,15 @@ impl Holding {
 pub fn hold(lock: NamedLock) -> Holding {
     let mut conn = connect();
     let id = id(&mut conn);
-    let (holding, end) = begin_to_hold(lock, conn);
+    let (holding, end) = spawn_holder(lock, conn);
     holding.recv().expect("the lock");
     let (end, thread) = end;
     Holding { id, end, thread }
 }
 
-type Ending = (Sender<()>, JoinHandle<Outcome<()>>);
+type HolderHandle = (Sender<()>, JoinHandle<Outcome<()>>);
 
-fn begin_to_hold(lock: NamedLock, mut conn: DbConnection) -> (std::sync::mpsc::Receiver<()>, Ending) {
+fn spawn_holder(lock: NamedLock, mut conn: DbConnection) -> (std::sync::mpsc::Receiver<()>, HolderHandle) {
     let ((held, holding), (end, ended)) = (channel(), channel::<()>());
     let thread = thread::spawn(move || {
         lock.run(&mut conn, |_| {
@@ -75,7 +75,7 @@ impl Waiting {
         self.thread.join().unwrap()
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 }

@@ -42,7 +42,7 @@ fn as_many_sections_as_there_are_permits_run_at_once_and_no_more() {
 }
 
 #[test]
-fn a_section_has_the_first_permit_that_is_free_and_the_turnstile_is_free_again() {
+fn a_section_gets_the_first_free_permit_and_releases_the_turnstile() {
     let name = fresh("first_free");
     let permit = || permits(&name, 3).permit();
     let (one, two) = (hold(permit()), hold(permit()));
@@ -57,7 +57,7 @@ fn a_section_has_the_first_permit_that_is_free_and_the_turnstile_is_free_again()
 }
 
 #[test]
-fn a_permit_is_free_after_every_way_out_of_its_section() {
+fn a_permit_is_free_after_an_error_an_open_transaction_or_a_panic() {
     let (pool, name) = (pool_of_one(), fresh("ways_out"));
     let permit = permits(&name, 1).permit().no_wait();
     let mut conn = pool.get().unwrap();
@@ -91,7 +91,7 @@ fn a_permit_whose_session_is_killed_is_free_at_once_and_its_section_is_lost() {
 }
 
 #[test]
-fn a_guard_holds_a_permit_and_knows_which() {
+fn a_guard_holds_a_permit_and_reports_its_slot() {
     let name = fresh("guard");
     let first = hold(permits(&name, 2).permit());
     let mut guard = permits(&name, 2).permit().acquire(connect()).unwrap();
@@ -104,7 +104,7 @@ fn a_guard_holds_a_permit_and_knows_which() {
 }
 
 #[test]
-fn a_permit_has_the_options_of_every_lock() {
+fn a_permit_supports_idle_limits_reentrancy_and_transactions() {
     let (mut conn, name) = (connect(), fresh("options"));
     let permit = permits(&name, 1).permit();
     let limited = permit.clone().idle_limit(Duration::from_secs(7));
@@ -123,7 +123,7 @@ fn a_permit_has_the_options_of_every_lock() {
 }
 
 #[test]
-fn a_named_lock_of_the_same_name_is_another_lock() {
+fn a_permit_does_not_conflict_with_a_named_lock_of_the_same_name() {
     let (mut conn, name) = (connect(), fresh("another"));
     let outcome: Outcome<Outcome<()>> =
         permits(&name, 1).permit().run(&mut conn, |conn| Ok(NamedLock::new(&name)?.no_wait().run(conn, |_| Ok(()))));

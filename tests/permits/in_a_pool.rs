@@ -25,13 +25,13 @@ fn locks(size: u32) -> NamedLockPool<Manager> {
     NamedLockPool::new(pool.unwrap())
 }
 
-fn in_use(locks: &NamedLockPool<Manager>) -> u32 {
+fn connections_in_use(locks: &NamedLockPool<Manager>) -> u32 {
     let state = locks.pool().state();
     state.connections - state.idle_connections
 }
 
 #[test]
-fn threads_share_the_permits() {
+fn as_many_threads_as_there_are_permits_run_at_once_and_no_more() {
     const COUNT: u32 = 3;
     let (locks, name) = (locks(8), fresh("pool"));
     let permit = permits(&name, COUNT).permit().timeout(LONG);
@@ -54,12 +54,12 @@ fn threads_share_the_permits() {
         }
     });
     assert_eq!((runs.into_inner(), most.into_inner()), (96, COUNT));
-    assert_eq!((in_use(&locks), locks.total_waiting()), (0, 0));
+    assert_eq!((connections_in_use(&locks), locks.total_waiting()), (0, 0));
     assert_all_free(&name, COUNT);
 }
 
 #[test]
-fn threads_that_wait_need_one_connection_together() {
+fn all_waiting_threads_together_use_one_connection() {
     let (locks, name) = (locks(8), fresh("one_connection"));
     let permit = permits(&name, 2).permit().timeout(LONG);
     let (one, two) = (locks.acquire(&permit).unwrap(), locks.acquire(&permit).unwrap());
@@ -67,7 +67,7 @@ fn threads_that_wait_need_one_connection_together() {
         let threads: Vec<_> = (0..6).map(|_| scope.spawn(|| locks.run(&permit, |_| Outcome::Ok(())))).collect();
         wait_until("the threads to be in line", || locks.waiting(&permit.names()[0]) == 5);
         wait_until("the first in line", || holder(&turnstile(&name)).is_some());
-        assert_eq!(in_use(&locks), 3, "two guards, and the first in line");
+        assert_eq!(connections_in_use(&locks), 3, "two guards, and the first in line");
         one.release().unwrap();
         for thread in threads {
             thread.join().unwrap().unwrap();
@@ -79,7 +79,7 @@ fn threads_that_wait_need_one_connection_together() {
 
 /// Whoever is just acquiring one is not in the way of the others.
 #[test]
-fn threads_that_do_not_wait_get_a_permit_each_if_there_are_as_many() {
+fn concurrent_no_wait_threads_all_get_a_permit_if_there_are_enough() {
     const COUNT: u32 = 6;
     let (locks, start) = (locks(COUNT), Barrier::new(COUNT as usize));
     for _ in 0..10 {
@@ -113,17 +113,17 @@ fn a_guard_of_a_pool_leaves_the_other_permits_to_other_threads() {
 }
 
 #[test]
-fn shared_sections_of_a_process_run_beside_each_other_and_an_exclusive_one_has_its_turn() {
+fn shared_sections_run_concurrently_and_a_later_reader_queues_behind_a_writer() {
     let (locks, name) = (locks(4), fresh("shared"));
     let lock = SharedLock::new(&*name).unwrap();
-    let family = LockName::new(format!("{name}:shared")).unwrap();
+    let common_name = LockName::new(format!("{name}:shared")).unwrap();
     let (one, two) = (locks.acquire(&lock.shared()).unwrap(), locks.acquire(&lock.shared()).unwrap());
     thread::scope(|scope| {
         let writer = scope.spawn(|| locks.run(&lock.exclusive().timeout(LONG), |_| Outcome::Ok(())));
         let turnstile = format!("{name}:shared#wait");
         wait_until("the writer to be first in line", || holder(&turnstile).is_some());
         let reader = scope.spawn(|| locks.run(&lock.shared().timeout(LONG), |_| Outcome::Ok(())));
-        wait_until("the reader to be in line", || locks.waiting(&family) == 1);
+        wait_until("the reader to be in line", || locks.waiting(&common_name) == 1);
         one.release().unwrap();
         two.release().unwrap();
         writer.join().unwrap().unwrap();
@@ -135,9 +135,9 @@ fn shared_sections_of_a_process_run_beside_each_other_and_an_exclusive_one_has_i
 }
 
 #[derive(Debug, Default)]
-struct Seen(AtomicU32);
+struct EventCounts(AtomicU32);
 
-impl HandleLockEvent for Seen {
+impl HandleLockEvent for EventCounts {
     fn handle_waited(&self, event: WaitedEvent<'_>) {
         assert!(event.names[0].as_str().ends_with(":permit"), "{event:?}");
         self.0.fetch_add(1, Ordering::SeqCst);
@@ -150,9 +150,9 @@ impl HandleLockEvent for Seen {
 }
 
 #[test]
-fn events_know_permits_by_their_common_name() {
-    let (seen, name) = (Arc::new(Seen::default()), fresh("events"));
-    let locks = NamedLockPool::builder(pool_of_one()).event_handler(Box::new(seen.clone())).build();
+fn events_report_the_common_name_of_the_permits_instead_of_a_slot() {
+    let (counts, name) = (Arc::new(EventCounts::default()), fresh("events"));
+    let locks = NamedLockPool::builder(pool_of_one()).event_handler(Box::new(counts.clone())).build();
     locks.run(&permits(&name, 3).permit(), |_| Outcome::Ok(())).unwrap();
-    assert_eq!(seen.0.load(Ordering::SeqCst), 101);
+    assert_eq!(counts.0.load(Ordering::SeqCst), 101);
 }

@@ -12,7 +12,7 @@ use testkit::{
 use crate::fixture::*;
 
 #[test]
-fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {
+fn kill_query_during_a_wait_returns_interrupted_and_keeps_the_session() {
     let name = fresh("kill_query");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
@@ -22,7 +22,7 @@ fn a_query_killed_while_waiting_is_interrupted_and_the_connection_stays_good() {
         // Between two statements, it does nothing.
         wait_until("the wait to be interrupted", || {
             kill_query(waiting.id);
-            waiting.is_over()
+            waiting.is_finished()
         });
         let own = waiting.id;
         let (outcome, mut conn) = waiting.outcome();
@@ -52,7 +52,7 @@ fn interrupt_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&O
 }
 
 #[test]
-fn an_interrupted_statement_costs_a_section_its_permit_at_most() {
+fn an_interrupted_acquire_fails_and_an_interrupted_release_succeeds_and_both_keep_the_session() {
     let name = fresh("interrupted");
     let is_interrupted = |outcome: &Outcome<()>| matches!(outcome, Err(NamedLockError::Interrupted { .. }));
     let lock = SharedLock::new(&*name).unwrap();
@@ -67,7 +67,7 @@ fn an_interrupted_statement_costs_a_section_its_permit_at_most() {
 }
 
 #[test]
-fn a_session_that_can_not_be_asked_which_slots_it_holds_is_killed() {
+fn a_session_is_killed_if_the_query_for_its_slots_keeps_failing() {
     let name = fresh("unasked");
     let lock = SharedLock::new(&*name).unwrap();
     // An inner reader looks for the slot of the outer one, and a writer checks that it is no upgrade.

@@ -13,7 +13,7 @@ fn refused(name: &str, count: u32) -> InvalidPermits {
 }
 
 #[test]
-fn a_number_is_from_1_to_64() {
+fn the_number_of_permits_must_be_from_1_to_64() {
     for count in [0, 65, u32::MAX] {
         assert_eq!(refused("mail", count), InvalidPermits::Count(count));
     }
@@ -23,7 +23,7 @@ fn a_number_is_from_1_to_64() {
 }
 
 #[test]
-fn as_many_may_be_acquired_at_once_as_there_are() {
+fn a_section_may_request_from_one_to_all_of_the_permits() {
     let permits = Permits::new("mail", 3).unwrap();
     for wanted in [0, 4, u32::MAX] {
         match permits.permits(wanted) {
@@ -38,7 +38,7 @@ fn as_many_may_be_acquired_at_once_as_there_are() {
 }
 
 #[test]
-fn a_name_leaves_room_for_what_is_added_to_it() {
+fn a_name_is_limited_to_52_characters_to_leave_room_for_the_suffix() {
     for letter in ["a", "é", "字"] {
         let (long, too_long) = (letter.repeat(52), letter.repeat(53));
         assert_eq!(Permits::MAX_NAME_CHARS, 52);
@@ -55,14 +55,14 @@ fn a_name_leaves_room_for_what_is_added_to_it() {
 }
 
 #[test]
-fn a_name_that_no_lock_may_have_no_permits_may_have() {
+fn an_invalid_lock_name_is_refused_with_the_same_error_for_permits() {
     for name in ["", "a\0", "🔒"] {
         assert_eq!(Permits::new(name, 3).unwrap_err().to_string(), LockName::new(name).unwrap_err().to_string(),);
     }
 }
 
 #[test]
-fn a_static_is_refused_exactly_if_a_value_is() {
+fn from_static_panics_if_and_only_if_new_fails() {
     let cases = [("mail", 0), ("mail", 1), ("mail", 64), ("mail", 65), ("", 1)];
     for (name, count) in cases {
         let of_static = std::panic::catch_unwind(|| Permits::from_static(name, count));

@@ -9,7 +9,7 @@ use testkit::world::*;
 use crate::fixture::*;
 
 #[test]
-fn a_section_holds_several_permits_and_others_the_rest() {
+fn a_section_holds_several_permits_and_leaves_the_rest_to_others() {
     let name = fresh("several");
     let two = hold(permits(&name, 3).permits(2).unwrap());
     assert_eq!([1, 2].map(|number| holder(&slot(&name, number))), [Some(two.id); 2]);
@@ -22,7 +22,7 @@ fn a_section_holds_several_permits_and_others_the_rest() {
 }
 
 #[test]
-fn all_permits_may_be_held_by_one() {
+fn one_section_can_hold_all_permits() {
     let name = fresh("all");
     let all = hold(permits(&name, 64).permits(64).unwrap());
     assert_eq!(permits(&name, 64).permit().try_run(&mut connect(), |_| Outcome::Ok(())).unwrap(), None);
@@ -32,7 +32,7 @@ fn all_permits_may_be_held_by_one() {
 
 /// While it waits for the second one, nobody else gets the first.
 #[test]
-fn a_section_that_needs_several_is_not_starved() {
+fn a_section_that_needs_several_permits_is_not_starved() {
     let name = fresh("not_starved");
     let (one, two) = (hold(permits(&name, 2).permit()), hold(permits(&name, 2).permit()));
     let both = start_as_head(permits(&name, 2).permits(2).unwrap().timeout(LONG), &turnstile(&name));
@@ -45,7 +45,7 @@ fn a_section_that_needs_several_is_not_starved() {
 }
 
 #[test]
-fn a_section_that_does_not_get_all_of_them_keeps_none() {
+fn a_section_that_does_not_get_all_of_its_permits_keeps_none() {
     let name = fresh("none");
     let one = hold(permits(&name, 3).permit());
     for millis in [0, 120] {

@@ -89,7 +89,7 @@ fn as_many_tasks_as_there_are_permits_run_at_once_and_no_more() {
 }
 
 #[test]
-fn shared_and_exclusive_exclude_each_other() {
+fn shared_guards_coexist_and_exclude_an_exclusive_section() {
     let name = fresh("async_shared");
     runtime().block_on(async {
         let lock = SharedLock::new(&*name).unwrap();
@@ -105,7 +105,7 @@ fn shared_and_exclusive_exclude_each_other() {
 
 /// In line for the turnstile, as the first in line, and in the closure.
 #[test]
-fn a_section_that_is_dropped_leaves_its_permit_and_its_place() {
+fn a_dropped_section_frees_the_turnstile_and_its_permit() {
     let name = fresh("dropped");
     let (holding, permit) = (hold(permits(&name, 1).permit()), permit(&name, 1));
     runtime().block_on(async {

@@ -26,7 +26,7 @@ fn a_second_permit_on_the_same_connection_is_refused_and_the_first_is_kept() {
 }
 
 #[test]
-fn an_upgrade_and_a_second_exclusive_section_are_refused() {
+fn nesting_shared_or_exclusive_sections_of_one_lock_is_refused() {
     let (mut conn, name) = (connect(), fresh("upgrade"));
     let lock = SharedLock::new(&*name).unwrap();
     for (outer, inner) in [
@@ -43,7 +43,7 @@ fn an_upgrade_and_a_second_exclusive_section_are_refused() {
 
 /// Neither waits for the other.
 #[test]
-fn an_upgrade_is_refused_at_once_however_the_lock_is_held_by_others() {
+fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
     let (mut conn, name) = (connect(), fresh("upgrade_contended"));
     let lock = SharedLock::new(&*name).unwrap();
     let turnstile = format!("{name}:shared#wait");
@@ -75,7 +75,7 @@ fn a_section_inside_a_transaction_is_refused() {
 }
 
 #[test]
-fn a_session_with_a_pseudo_thread_id_is_refused_and_keeps_nothing() {
+fn a_session_with_a_pseudo_thread_id_is_refused_and_holds_no_permit() {
     let (mut conn, name) = (connect(), fresh("pseudo"));
     let own = id(&mut conn);
     conn.batch_execute("SET pseudo_thread_id = 4000000000").unwrap();

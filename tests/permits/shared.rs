@@ -27,7 +27,7 @@ fn assert_all_free(name: &str) {
 }
 
 #[test]
-fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
+fn shared_sections_run_concurrently_and_exclusive_sections_run_alone() {
     let name = fresh("beside");
     // -1 is one exclusive section.
     let (running, most, exclusive) = (AtomicI32::new(0), AtomicI32::new(0), AtomicU32::new(0));
@@ -73,14 +73,14 @@ fn shared_sections_run_beside_each_other_and_exclusive_ones_alone() {
 }
 
 #[test]
-fn an_exclusive_section_waits_for_shared_ones_and_those_behind_it_wait_for_it() {
+fn a_writer_waits_for_earlier_readers_and_later_readers_wait_for_the_writer() {
     let name = fresh("writer");
     let (one, two) = (hold(lock(&name).shared()), hold(lock(&name).shared()));
     let writer = start_as_head(lock(&name).exclusive().timeout(LONG), &shared_turnstile(&name));
     let reader = start(lock(&name).shared().timeout(LONG));
     wait_until_waiting(reader.id);
     one.end().unwrap();
-    assert!(!writer.is_over() && !reader.is_over(), "the second one still holds it");
+    assert!(!writer.is_finished() && !reader.is_finished(), "the second one still holds it");
     two.end().unwrap();
     writer.outcome().0.unwrap();
     reader.outcome().0.unwrap();
@@ -116,7 +116,7 @@ fn a_timeout_names_the_lock_that_was_awaited_and_its_holder() {
 }
 
 #[test]
-fn a_killed_exclusive_section_frees_all_at_once_and_is_lost() {
+fn a_killed_exclusive_section_frees_all_of_its_locks_and_is_lost() {
     let name = fresh("killed");
     let writer = hold(lock(&name).exclusive());
     let killed = writer.id;
@@ -132,7 +132,7 @@ fn a_killed_exclusive_section_frees_all_at_once_and_is_lost() {
 }
 
 #[test]
-fn a_guard_of_an_exclusive_section_asks_for_all_of_its_locks_at_once() {
+fn an_exclusive_guard_detects_the_loss_of_a_single_slot() {
     let name = fresh("guard");
     let mut guard = lock(&name).exclusive().acquire(connect()).unwrap();
     assert!(guard.still_holds().unwrap());

@@ -19,7 +19,7 @@ fn a_section_waits_until_a_permit_is_free() {
     let name = fresh("waits");
     let (one, two) = (hold(permits(&name, 2).permit()), hold(permits(&name, 2).permit()));
     let waiting = start_as_head(permits(&name, 2).permit().timeout(LONG), &turnstile(&name));
-    assert!(!waiting.is_over());
+    assert!(!waiting.is_finished());
     two.end().unwrap();
     waiting.outcome().0.unwrap();
     one.end().unwrap();
@@ -63,7 +63,7 @@ fn sections_are_served_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn the_first_in_line_times_out_and_the_next_one_is_first() {
+fn when_the_first_waiter_times_out_the_next_waiter_gets_the_turnstile() {
     let name = fresh("head_times_out");
     let holding = hold(permits(&name, 1).permit());
     for millis in [1, 80, 300, 1000] {
@@ -107,7 +107,7 @@ fn the_first_in_line_times_out_and_the_next_one_is_first() {
 }
 
 #[test]
-fn a_section_behind_the_first_in_line_times_out_and_names_it() {
+fn a_timeout_behind_the_first_waiter_names_the_turnstile_and_its_holder() {
     let name = fresh("behind_head");
     let holding = hold(permits(&name, 1).permit());
     let head = start_as_head(permits(&name, 1).permit().timeout(LONG), &turnstile(&name));
@@ -126,7 +126,7 @@ fn a_section_behind_the_first_in_line_times_out_and_names_it() {
 }
 
 #[test]
-fn a_section_that_does_not_wait_tries_once() {
+fn try_run_returns_none_only_while_no_permit_is_free() {
     let (mut conn, name) = (connect(), fresh("no_wait"));
     let permit = permits(&name, 1).permit();
     assert_eq!(permit.try_run(&mut conn, |_| Outcome::Ok(7)).unwrap(), Some(7));
@@ -139,7 +139,7 @@ fn a_section_that_does_not_wait_tries_once() {
 
 /// MariaDB has no such limit for `SELECT` only; its `max_statement_time` interrupts every wait.
 #[test]
-fn the_execution_time_limit_of_a_session_of_mysql_shortens_no_wait() {
+fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     if !is_mysql() {
         return skip("MySQL");
     }
@@ -155,7 +155,7 @@ fn the_execution_time_limit_of_a_session_of_mysql_shortens_no_wait() {
 
 /// The larger number is the bound of both.
 #[test]
-fn a_program_with_a_larger_number_of_permits_is_seen_by_one_with_a_smaller_one() {
+fn a_holder_beyond_the_configured_number_of_permits_is_logged_as_a_warning() {
     let name = fresh("numbers");
     let held: Vec<_> = (0..3).map(|_| hold(permits(&name, 3).permit())).collect();
     let entries = logged(|| {
@@ -163,8 +163,8 @@ fn a_program_with_a_larger_number_of_permits_is_seen_by_one_with_a_smaller_one()
         assert_eq!(outcome.unwrap(), None);
     });
     let warning = format!("`{}` is held by connection {}, although there are 2 permits", slot(&name, 3), held[2].id);
-    let is_told = |text: &str| text.starts_with(&warning);
-    assert!(entries.iter().any(|entry| entry.level == Level::Warn && is_told(&entry.text)), "{entries:?}");
+    let is_the_warning = |text: &str| text.starts_with(&warning);
+    assert!(entries.iter().any(|entry| entry.level == Level::Warn && is_the_warning(&entry.text)), "{entries:?}");
     for holding in held {
         holding.end().unwrap();
     }

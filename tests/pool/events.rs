@@ -17,13 +17,13 @@ use diesel_named_lock::{
 
 use testkit::world::*;
 
-use crate::line::*;
+use crate::fixture::*;
 
 #[derive(Debug, Default)]
-pub struct Told(std::sync::Mutex<Vec<String>>);
+pub struct EventLog(std::sync::Mutex<Vec<String>>);
 
-impl Told {
-    fn tell(&self, what: String) {
+impl EventLog {
+    fn record(&self, what: String) {
         self.0.lock().unwrap().push(what);
     }
 
@@ -34,61 +34,61 @@ impl Told {
 
 /// Shares what it is told with the test.
 #[derive(Debug)]
-pub struct Handler(pub Arc<Told>);
+pub struct Handler(pub Arc<EventLog>);
 
 impl HandleLockEvent for Handler {
     fn handle_waited(&self, event: WaitedEvent<'_>) {
         let by_hand_off = event.in_checkout + event.on_server == Duration::ZERO;
-        self.0.tell(format!("waited{}", if by_hand_off { " in the process" } else { "" }));
+        self.0.record(format!("waited{}", if by_hand_off { " in the process" } else { "" }));
     }
 
     fn handle_held(&self, event: HeldEvent<'_>) {
         assert!(event.held > Duration::ZERO);
-        self.0.tell("held".into());
+        self.0.record("held".into());
     }
 
     fn handle_handed_off(&self, event: HandedOffEvent<'_>) {
-        self.0.tell(format!("handed off {}", event.count));
+        self.0.record(format!("handed off {}", event.count));
     }
 
     fn handle_timed_out(&self, event: TimedOutEvent<'_>) {
         assert!(event.error.is_timeout());
-        self.0.tell("timed out".into());
+        self.0.record("timed out".into());
     }
 
     fn handle_lost(&self, event: LostEvent<'_>) {
         assert!(matches!(event.error, NamedLockError::Lost { .. }), "{:?}", event.error);
-        self.0.tell("lost".into());
+        self.0.record("lost".into());
     }
 }
 
-fn locks() -> (Locks, Arc<Told>) {
-    let told = Arc::new(Told::default());
+fn locks() -> (Locks, Arc<EventLog>) {
+    let event_log = Arc::new(EventLog::default());
     let locks = NamedLockPool::builder(pool_without_ping(2)).max_hand_off_time(SOON * 10);
-    (locks.event_handler(Box::new(Handler(told.clone()))).build(), told)
+    (locks.event_handler(Box::new(Handler(event_log.clone()))).build(), event_log)
 }
 
 #[test]
-fn a_section_is_reported_from_wait_to_end() {
-    let (locks, told) = locks();
+fn a_section_reports_a_waited_event_and_then_a_held_event() {
+    let (locks, event_log) = locks();
     let name = lock_name("told");
     locks
         .with_named_lock(&name, SOON, |_| {
-            assert_eq!(told.all(), ["waited"]);
+            assert_eq!(event_log.all(), ["waited"]);
             Outcome::Ok(())
         })
         .unwrap();
-    assert_eq!(told.all(), ["waited", "held"]);
+    assert_eq!(event_log.all(), ["waited", "held"]);
 }
 
 #[test]
 fn a_hand_off_is_reported_with_its_count() {
-    let (locks, told) = locks();
+    let (locks, event_log) = locks();
     let name = lock_name("told_hand_off");
-    assert_served(in_line(&locks, &name, 2, |_| (), |_, _| ()));
-    let mut told = told.all();
-    assert_eq!(told[0], "waited");
-    told.sort();
+    assert_all_ok(run_queued(&locks, &name, 2, |_| (), |_, _| ()));
+    let mut event_log = event_log.all();
+    assert_eq!(event_log[0], "waited");
+    event_log.sort();
     let expected = [
         "handed off 1",
         "handed off 2",
@@ -99,34 +99,34 @@ fn a_hand_off_is_reported_with_its_count() {
         "waited in the process",
         "waited in the process",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(event_log, expected);
 }
 
 /// A section that has waited on the server for long still hands off its lock.
 #[test]
-fn the_time_for_hand_offs_begins_with_the_grant() {
+fn max_hand_off_time_counts_from_the_grant_of_the_lock() {
     /// The hand-off comes within it, on a busy machine, too.
-    const TIME: Duration = Duration::from_secs(3);
-    let told = Arc::new(Told::default());
-    let handler = Box::new(Handler(told.clone()));
-    let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(TIME).event_handler(handler).build();
+    const MAX_HAND_OFF_TIME: Duration = Duration::from_secs(3);
+    let event_log = Arc::new(EventLog::default());
+    let handler = Box::new(Handler(event_log.clone()));
+    let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(MAX_HAND_OFF_TIME).event_handler(handler).build();
     let name = lock_name("since_the_grant");
     let elsewhere = hold_elsewhere(name.as_str());
     let start = Instant::now();
     thread::scope(|scope| {
         let section = || locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
         let sections = [scope.spawn(section), scope.spawn(section)];
-        wait_until_in_line(&locks, &name, 1);
-        wait_until("the time for hand-offs to be over", || start.elapsed() > TIME);
+        wait_until_queued(&locks, &name, 1);
+        wait_until("the time for hand-offs to be over", || start.elapsed() > MAX_HAND_OFF_TIME);
         drop(elsewhere);
         sections.into_iter().for_each(|section| section.join().unwrap().unwrap());
     });
-    assert!(told.all().contains(&"handed off 1".to_owned()), "{:?}", told.all());
+    assert!(event_log.all().contains(&"handed off 1".to_owned()), "{:?}", event_log.all());
 }
 
 #[test]
-fn a_timeout_is_told() {
-    let (locks, told) = locks();
+fn a_timeout_is_reported() {
+    let (locks, event_log) = locks();
     let name = lock_name("told_timeout");
     let _elsewhere = hold_elsewhere(name.as_str());
     let outcome: Outcome<()> =
@@ -134,19 +134,19 @@ fn a_timeout_is_told() {
     assert!(outcome.is_err_and(|error| error.is_timeout()));
     let tried: Outcome<Option<()>> = locks.try_with_named_lock(&name, |_| unreachable!("held elsewhere"));
     assert_eq!(tried.unwrap(), None);
-    assert_eq!(told.all(), ["timed out", "timed out"]);
+    assert_eq!(event_log.all(), ["timed out", "timed out"]);
 }
 
 #[test]
-fn a_lost_lock_is_told() {
-    let (locks, told) = locks();
+fn a_lost_lock_is_reported() {
+    let (locks, event_log) = locks();
     let name = lock_name("told_lost");
     let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |conn| {
         release_lock(conn, name.as_str());
         Ok(())
     });
     assert!(outcome.is_err());
-    assert_eq!(told.all(), ["waited", "lost"]);
+    assert_eq!(event_log.all(), ["waited", "lost"]);
 }
 
 #[derive(Debug)]
@@ -159,19 +159,19 @@ impl HandleLockEvent for PanicsAtHandOffs {
 }
 
 #[test]
-fn a_handler_that_panics_at_a_hand_off_leaves_the_next_one_its_lock() {
+fn the_next_thread_holds_the_lock_although_the_hand_off_handler_panics() {
     let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(SOON * 10);
     let locks = locks.event_handler(Box::new(PanicsAtHandOffs)).build();
     let name = lock_name("hand_off_panics");
     thread::scope(|scope| {
         let panics = || {
             locks.with_named_lock(&name, SOON, |_| {
-                wait_until_in_line(&locks, &name, 1);
+                wait_until_queued(&locks, &name, 1);
                 Outcome::Ok(())
             })
         };
         let panics = scope.spawn(panics);
-        wait_until("the first one to have its turn", || in_use(&locks) == 1);
+        wait_until("the first one to have its turn", || connections_in_use(&locks) == 1);
         let next = locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(holder(name.as_str()) == Some(id(conn))));
         assert!(next.unwrap(), "the next one holds the lock");
         assert_eq!(panics.join().unwrap_err().downcast_ref(), Some(&"on purpose"));
@@ -180,17 +180,17 @@ fn a_handler_that_panics_at_a_hand_off_leaves_the_next_one_its_lock() {
 }
 
 #[derive(Debug)]
-struct Panics;
+struct PanicsAfterWaiting;
 
-impl HandleLockEvent for Panics {
+impl HandleLockEvent for PanicsAfterWaiting {
     fn handle_waited(&self, _: WaitedEvent<'_>) {
         panic_on_purpose();
     }
 }
 
 #[test]
-fn a_handler_that_panics_leaves_no_lock_and_no_turn_behind() {
-    let locks = NamedLockPool::builder(pool(1)).event_handler(Box::new(Panics)).build();
+fn a_panicking_handler_leaves_the_lock_free_and_the_queue_usable() {
+    let locks = NamedLockPool::builder(pool(1)).event_handler(Box::new(PanicsAfterWaiting)).build();
     let name = lock_name("handler_panics");
     for _ in 0..2 {
         let section = || locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
@@ -202,9 +202,9 @@ fn a_handler_that_panics_leaves_no_lock_and_no_turn_behind() {
 
 /// Panics in front of every third section.
 #[derive(Debug, Default)]
-struct PanicsAtEachThird(AtomicU32);
+struct PanicsAtEveryThirdSection(AtomicU32);
 
-impl HandleLockEvent for PanicsAtEachThird {
+impl HandleLockEvent for PanicsAtEveryThirdSection {
     fn handle_waited(&self, _: WaitedEvent<'_>) {
         if self.0.fetch_add(1, SeqCst) % 3 == 2 {
             // So that those before it wait for their proof.
@@ -215,9 +215,10 @@ impl HandleLockEvent for PanicsAtEachThird {
 }
 
 #[test]
-fn a_handler_that_panics_costs_the_sections_before_it_nothing() {
+fn a_panicking_handler_does_not_fail_earlier_unconfirmed_sections() {
     let locks = NamedLockPool::builder(pool(1)).max_hand_off_time(SOON * 10).group_confirmation();
-    let (locks, name) = (locks.event_handler(Box::<PanicsAtEachThird>::default()).build(), lock_name("panic_behind"));
+    let (locks, name) =
+        (locks.event_handler(Box::<PanicsAtEveryThirdSection>::default()).build(), lock_name("panic_behind"));
     for _ in 0..20 {
         let (quick, last) = behind_a_quick_section(&locks, &name, |_, _| unreachable!("its handler panics"));
         quick.unwrap();

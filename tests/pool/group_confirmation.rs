@@ -24,12 +24,12 @@ use test_server::{Product, Server};
 
 use testkit::{backend::DbConnection, world::*};
 
-use crate::line::*;
+use crate::fixture::*;
 
 #[test]
-fn one_response_serves_several_hand_offs_and_eight_at_most() {
+fn one_round_trip_confirms_up_to_eight_hand_offs() {
     // One connection, so that no section asks by itself.
-    let (locks, name) = (grouped(pool(1)), lock_name("one_for_several"));
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("one_for_several"));
     let round_trips = round_trips_of_hand_offs(&locks, &name, 24, 1);
     assert!(round_trips[0] == 1 && round_trips.iter().all(|&count| count <= 1), "{round_trips:?}");
     let longest = round_trips.split(|&count| count == 1).map(<[_]>::len).max().expect("a part");
@@ -44,10 +44,10 @@ fn one_response_serves_several_hand_offs_and_eight_at_most() {
 }
 
 #[test]
-fn a_section_does_not_wait_for_a_long_one_behind_it() {
-    let (locks, name) = (grouped(pool(2)), lock_name("long_behind"));
-    let (quick, last) = behind_a_quick_section(&locks, &name, |_, ahead| {
-        wait_until("the section before to return", || ahead.returned.load(SeqCst));
+fn a_section_does_not_wait_for_a_long_section_behind_it() {
+    let (locks, name) = (with_group_confirmation(pool(2)), lock_name("long_behind"));
+    let (quick, last) = behind_a_quick_section(&locks, &name, |_, quick_section| {
+        wait_until("the section before to return", || quick_section.returned.load(SeqCst));
     });
     quick.unwrap();
     last.unwrap().unwrap();
@@ -55,12 +55,12 @@ fn a_section_does_not_wait_for_a_long_one_behind_it() {
 }
 
 #[test]
-fn a_section_that_finds_no_idle_connection_returns_after_the_one_behind_it() {
-    let (locks, name) = (grouped(pool(1)), lock_name("no_idle"));
+fn without_an_idle_connection_a_section_waits_for_the_next_section_to_confirm_it() {
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("no_idle"));
     wait_until("a section that was handed on ahead of its proof", || {
-        let (quick, last) = behind_a_quick_section(&locks, &name, |_, ahead| {
+        let (quick, last) = behind_a_quick_section(&locks, &name, |_, quick_section| {
             thread::sleep(TIME_TO_RETURN);
-            ahead.returned.load(SeqCst)
+            quick_section.returned.load(SeqCst)
         });
         quick.unwrap();
         !last.unwrap().unwrap()
@@ -70,8 +70,8 @@ fn a_section_that_finds_no_idle_connection_returns_after_the_one_behind_it() {
 
 /// Whose events count as "held" only when that is proven.
 #[test]
-fn a_lost_session_is_reported_to_every_section_that_was_not_proven() {
-    let (locks, name) = (grouped(pool(1)), lock_name("lost_together"));
+fn a_lost_session_is_also_reported_to_an_earlier_unconfirmed_section() {
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("lost_together"));
     wait_until("a loss for a section that was handed on ahead of its proof", || {
         let (quick, last) = behind_a_quick_section(&locks, &name, |conn, _| {
             let own = id(conn);
@@ -87,12 +87,12 @@ fn a_lost_session_is_reported_to_every_section_that_was_not_proven() {
 }
 
 #[test]
-fn a_panic_costs_the_sections_before_it_nothing() {
-    let (locks, name) = (grouped(pool(1)), lock_name("panic_behind"));
+fn a_panic_does_not_fail_earlier_unconfirmed_sections() {
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("panic_behind"));
     wait_until("a panic behind a section that was handed on ahead of its proof", || {
-        let (quick, last) = behind_a_quick_section(&locks, &name, |_, ahead| {
+        let (quick, last) = behind_a_quick_section(&locks, &name, |_, quick_section| {
             thread::sleep(TIME_TO_RETURN);
-            panic::resume_unwind(Box::new(ahead.returned.load(SeqCst)));
+            panic::resume_unwind(Box::new(quick_section.returned.load(SeqCst)));
         });
         quick.unwrap();
         let had_returned = *last.map(drop::<Outcome<()>>).unwrap_err().downcast::<bool>().expect("our panic");
@@ -103,16 +103,19 @@ fn a_panic_costs_the_sections_before_it_nothing() {
 
 /// The section before finds the lock free, but the confirmation of the release is still on its way.
 #[test]
-fn a_section_that_asks_during_the_release_is_not_lost() {
+fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
     for panics in [false, true] {
         let check_ins = Arc::new(CheckIns::default());
-        let pool =
-            Pool::builder().max_size(2).connection_timeout(SOON).event_handler(Box::new(CheckInsOf(check_ins.clone())));
-        let (locks, name) = (grouped(pool.build(Manager::new(server().url())).unwrap()), lock_name("releasing"));
+        let pool = Pool::builder()
+            .max_size(2)
+            .connection_timeout(SOON)
+            .event_handler(Box::new(CheckInCounter(check_ins.clone())));
+        let (locks, name) =
+            (with_group_confirmation(pool.build(Manager::new(server().url())).unwrap()), lock_name("releasing"));
         wait_until("a section that asks during the release", || {
             // Until the release, the section before has no connection to ask on.
             let (mut spare, check_ins) = (Some(locks.pool().get().unwrap()), check_ins.clone());
-            let (asked, has_asked) = mpsc::channel();
+            let (queried, has_queried) = mpsc::channel();
             let (quick, _) = behind_a_quick_section(&locks, &name, move |conn, _| {
                 conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
                     if let InstrumentationEvent::FinishQuery { query, .. } = event
@@ -121,7 +124,7 @@ fn a_section_that_asks_during_the_release_is_not_lost() {
                         drop(spare);
                         let before = check_ins.0.load(SeqCst);
                         thread::sleep(10 * TIME_TO_RETURN);
-                        asked.send(check_ins.0.load(SeqCst) > before).unwrap();
+                        queried.send(check_ins.0.load(SeqCst) > before).unwrap();
                     }
                 });
                 if panics {
@@ -129,15 +132,15 @@ fn a_section_that_asks_during_the_release_is_not_lost() {
                 }
             });
             quick.unwrap();
-            has_asked.recv().unwrap()
+            has_queried.recv().unwrap()
         });
     }
 }
 
 /// A thread that gives up at the last moment leaves a hand-off that nobody takes.
 #[test]
-fn no_section_is_lost_because_the_next_one_has_given_up() {
-    let (locks, name) = (grouped(pool_without_ping(2)), lock_name("giving_up"));
+fn no_section_is_lost_because_the_next_thread_times_out() {
+    let (locks, name) = (with_group_confirmation(pool_without_ping(2)), lock_name("giving_up"));
     let timeouts = AtomicU64::new(0);
     let contend = || {
         for _ in 0..1000 {
@@ -164,9 +167,9 @@ fn before_a_guard(
     thread::scope(|scope| {
         let first = locks.run(&lock, |_| {
             scope.spawn(|| returned.send(locks.run(&lock, work)).unwrap());
-            wait_until_in_line(locks, name, 1);
+            wait_until_queued(locks, name, 1);
             let guard = scope.spawn(|| locks.acquire(&lock));
-            wait_until_in_line(locks, name, 2);
+            wait_until_queued(locks, name, 2);
             Outcome::Ok(guard)
         });
         let guard = first.unwrap().join().unwrap().unwrap();
@@ -176,7 +179,7 @@ fn before_a_guard(
 
 #[test]
 fn a_section_does_not_wait_for_a_guard_behind_it() {
-    let (locks, name) = (grouped(pool(1)), lock_name("guard_behind"));
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("guard_behind"));
     let (quick, mut guard) = before_a_guard(&locks, &name, |_| Ok(()));
     quick.unwrap();
     assert!(guard.still_holds().unwrap());
@@ -184,8 +187,8 @@ fn a_section_does_not_wait_for_a_guard_behind_it() {
 }
 
 #[test]
-fn a_transaction_that_is_left_to_a_guard_is_no_loss() {
-    let (locks, name) = (grouped(pool(1)), lock_name("guard_behind_raw"));
+fn a_raw_transaction_left_open_before_a_guard_fails_neither_the_section_nor_the_guard() {
+    let (locks, name) = (with_group_confirmation(pool(1)), lock_name("guard_behind_raw"));
     let (quick, guard) = before_a_guard(&locks, &name, |conn| {
         conn.batch_execute("BEGIN").unwrap();
         Ok(())
@@ -196,7 +199,7 @@ fn a_transaction_that_is_left_to_a_guard_is_no_loss() {
 
 #[test]
 fn a_guard_is_not_handed_a_lock_that_is_lost() {
-    let (locks, name, mut killer) = (grouped(pool(1)), lock_name("guard_behind_lost"), connect());
+    let (locks, name, mut killer) = (with_group_confirmation(pool(1)), lock_name("guard_behind_lost"), connect());
     let (quick, mut guard) = before_a_guard(&locks, &name, |conn| {
         killer.batch_execute(&format!("KILL {}", id(conn))).unwrap();
         Ok(())
@@ -207,12 +210,12 @@ fn a_guard_is_not_handed_a_lock_that_is_lost() {
 }
 
 #[test]
-fn a_section_that_lost_its_session_does_not_wait_for_a_long_one_behind_it() {
-    let (locks, name, mut killer) = (grouped(pool(2)), lock_name("long_behind_lost"), connect());
+fn a_section_that_lost_its_session_does_not_wait_for_a_long_section_behind_it() {
+    let (locks, name, mut killer) = (with_group_confirmation(pool(2)), lock_name("long_behind_lost"), connect());
     wait_until("a loss for a section that was handed on ahead of its proof", || {
-        let (quick, last) = behind_a_quick_section(&locks, &name, |conn, ahead| {
+        let (quick, last) = behind_a_quick_section(&locks, &name, |conn, quick_section| {
             killer.batch_execute(&format!("KILL {}", id(conn))).unwrap();
-            wait_until("the section before to return", || ahead.returned.load(SeqCst));
+            wait_until("the section before to return", || quick_section.returned.load(SeqCst));
         });
         assert!(matches!(last, Ok(Err(NamedLockError::Lost { .. }))), "{last:?}");
         quick.is_err()
@@ -221,8 +224,8 @@ fn a_section_that_lost_its_session_does_not_wait_for_a_long_one_behind_it() {
 
 /// It would wait for the one behind it, which waits for the lock around it.
 #[test]
-fn a_section_inside_another_one_waits_for_nobody_behind_it() {
-    let (locks, outer, inner) = (grouped(pool(2)), lock_name("around"), lock_name("inside"));
+fn a_nested_section_does_not_wait_for_a_later_section_to_confirm_it() {
+    let (locks, outer, inner) = (with_group_confirmation(pool(2)), lock_name("around"), lock_name("inside"));
     let run = |name: &LockName, work: &mut dyn FnMut()| {
         locks.with_named_lock(name, SOON, |_| {
             work();
@@ -237,13 +240,13 @@ fn a_section_inside_another_one_waits_for_nobody_behind_it() {
                 let around = run(&outer, &mut || inside = Some(run(&inner, &mut || ())));
                 [around, inside.expect("it was entered")]
             });
-            wait_until_in_line(&locks, &inner, 1);
+            wait_until_queued(&locks, &inner, 1);
             let behind = scope.spawn(|| {
                 let mut inside = None;
                 let around = run(&inner, &mut || inside = Some(run(&outer, &mut || ())));
                 [around, inside.expect("it was entered")]
             });
-            wait_until_in_line(&locks, &inner, 2);
+            wait_until_queued(&locks, &inner, 2);
             threads = Some([both, behind]);
         })
         .expect("the first section asks the server");
@@ -255,25 +258,28 @@ fn a_section_inside_another_one_waits_for_nobody_behind_it() {
 /// The response of a session that is on another server is no proof, even if there is a session with the same id that
 /// holds the same lock.
 #[test]
-fn another_server_proves_nothing() {
+fn a_response_from_another_server_does_not_confirm_a_section() {
     let elsewhere = Server::start(Product::wanted()).expect("a second server");
     // So that the session's id is still to come there, also if no other test has run.
     (0..20).for_each(|_| drop(connect()));
     let check_ins = Arc::new(CheckIns::default());
-    let manager = InTurn { urls: [server().url().to_owned(), elsewhere.url().to_owned()], next: AtomicU64::new(0) };
+    let manager =
+        AlternatingManager { urls: [server().url().to_owned(), elsewhere.url().to_owned()], next: AtomicU64::new(0) };
     let pool =
-        Pool::builder().max_size(2).connection_timeout(SOON).event_handler(Box::new(CheckInsOf(check_ins.clone())));
-    let (locks, name) = (grouped(pool.build(manager).unwrap()), lock_name("another_server"));
-    let own = leave_the_first_server_on_top(&locks);
-    let _namesake = hold_by_session(&elsewhere, own, name.as_str());
+        Pool::builder().max_size(2).connection_timeout(SOON).event_handler(Box::new(CheckInCounter(check_ins.clone())));
+    let (locks, name) = (with_group_confirmation(pool.build(manager).unwrap()), lock_name("another_server"));
+    let own = make_next_checkout_use_first_server(&locks);
+    let _same_id_session = hold_with_connection_id(&elsewhere, own, name.as_str());
 
     wait_until("a section that was handed on ahead of its proof", || {
-        let (quick, last) = behind_a_quick_section(&locks, &name, |conn, ahead| {
+        let (quick, last) = behind_a_quick_section(&locks, &name, |conn, quick_section| {
             assert_eq!(id(conn), own);
             let before = check_ins.0.load(SeqCst);
             let queries = || check_ins.0.load(SeqCst) - before;
-            wait_until("the section before to ask, or to return", || queries() >= 2 || ahead.returned.load(SeqCst));
-            (queries(), ahead.returned.load(SeqCst))
+            wait_until("the section before to ask, or to return", || {
+                queries() >= 2 || quick_section.returned.load(SeqCst)
+            });
+            (queries(), quick_section.returned.load(SeqCst))
         });
         quick.unwrap();
         let (queries, returned) = last.unwrap().unwrap();
@@ -284,12 +290,12 @@ fn another_server_proves_nothing() {
 
 /// Connections to the one server and to the other in turn.
 #[derive(Debug)]
-struct InTurn {
+struct AlternatingManager {
     urls: [String; 2],
     next: AtomicU64,
 }
 
-impl ManageConnection for InTurn {
+impl ManageConnection for AlternatingManager {
     type Connection = DbConnection;
     type Error = diesel::ConnectionError;
 
@@ -310,16 +316,16 @@ impl ManageConnection for InTurn {
 struct CheckIns(AtomicU64);
 
 #[derive(Debug)]
-struct CheckInsOf(Arc<CheckIns>);
+struct CheckInCounter(Arc<CheckIns>);
 
-impl HandleEvent for CheckInsOf {
+impl HandleEvent for CheckInCounter {
     fn handle_checkin(&self, _: event::CheckinEvent) {
         self.0.0.fetch_add(1, SeqCst);
     }
 }
 
 /// A pool gives out the connection that came back last. Returns its session.
-fn leave_the_first_server_on_top(locks: &NamedLockPool<InTurn>) -> u64 {
+fn make_next_checkout_use_first_server(locks: &NamedLockPool<AlternatingManager>) -> u64 {
     let mut conns = [locks.pool().get().unwrap(), locks.pool().get().unwrap()];
     let is_first = |conn: &mut _| {
         number(conn, "SELECT CRC32(@@datadir) AS number") == number(&mut connect(), "SELECT CRC32(@@datadir) AS number")
@@ -335,7 +341,7 @@ fn leave_the_first_server_on_top(locks: &NamedLockPool<InTurn>) -> u64 {
 }
 
 /// Has the session of that id hold the lock on a server on which it is still to come.
-fn hold_by_session(server: &Server, session: u64, name: &str) -> DbConnection {
+fn hold_with_connection_id(server: &Server, session: u64, name: &str) -> DbConnection {
     for _ in 0..20_000 {
         let mut conn = DbConnection::establish(server.url()).unwrap();
         if id(&mut conn) == session {
@@ -348,13 +354,13 @@ fn hold_by_session(server: &Server, session: u64, name: &str) -> DbConnection {
 
 /// With two queues, like two processes. A section that returns `Ok` was exclusive.
 #[test]
-fn no_two_sections_that_end_in_ok_overlap_whatever_is_killed() {
-    let (pools, name) = ([(); 2].map(|()| grouped(pool(5))), lock_name("killed_at_random"));
+fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
+    let (pools, name) = ([(); 2].map(|()| with_group_confirmation(pool(5))), lock_name("killed_at_random"));
     let (killed, exclusive, done) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
-    let (told, all_told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for locks in pools.iter().flat_map(|locks| [locks; 4]) {
-            let (told, name, exclusive, done) = (told.clone(), &name, &exclusive, &done);
+            let (sender, name, exclusive, done) = (sender.clone(), &name, &exclusive, &done);
             scope.spawn(move || {
                 while !done.load(SeqCst) {
                     let mut times = None;
@@ -367,7 +373,7 @@ fn no_two_sections_that_end_in_ok_overlap_whatever_is_killed() {
                     });
                     if let Some((begun, ended)) = times {
                         exclusive.fetch_add(u64::from(outcome.is_ok()), SeqCst);
-                        told.send((begun, ended, outcome.is_ok())).unwrap();
+                        sender.send((begun, ended, outcome.is_ok())).unwrap();
                     }
                 }
             });
@@ -383,15 +389,15 @@ fn no_two_sections_that_end_in_ok_overlap_whatever_is_killed() {
             killed.fetch_add(1, SeqCst);
         }
     });
-    drop(told);
-    let sections: Vec<_> = all_told.into_iter().collect();
+    drop(sender);
+    let sections: Vec<_> = receiver.into_iter().collect();
     let lost = sections.iter().filter(|(.., is_ok)| !is_ok).count();
-    let mut alone: Vec<_> = sections.iter().filter(|(.., is_ok)| *is_ok).collect();
-    alone.sort();
-    let overlaps = alone.windows(2).filter(|pair| pair[1].0 < pair[0].1).count();
+    let mut succeeded: Vec<_> = sections.iter().filter(|(.., is_ok)| *is_ok).collect();
+    succeeded.sort();
+    let overlaps = succeeded.windows(2).filter(|pair| pair[1].0 < pair[0].1).count();
     println!("{} sections, {} kills, {lost} that were not told Ok", sections.len(), killed.load(SeqCst));
     assert!(lost > 0, "no kill has hit a section");
-    assert!(alone.len() > 20, "there was something to overlap");
+    assert!(succeeded.len() > 20, "there was something to overlap");
     assert_eq!(overlaps, 0, "sections that were told they were alone");
     assert_free_soon(name.as_str());
 }

@@ -14,8 +14,8 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt, pool::NamedLock
 use testkit::{proxy::Proxy, world::*};
 
 use crate::{
-    events::{Handler, Told},
-    line::*,
+    events::{EventLog, Handler},
+    fixture::*,
 };
 
 fn lock(name: &diesel_named_lock::LockName) -> NamedLock {
@@ -24,28 +24,28 @@ fn lock(name: &diesel_named_lock::LockName) -> NamedLock {
 
 #[test]
 fn a_guard_holds_its_lock_until_it_is_released_and_gives_its_connection_back() {
-    let (locks, name) = (generous(1), lock_name("guard"));
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("guard"));
     let mut guard = locks.acquire(&lock(&name)).unwrap();
     let own = id(&mut *guard);
     assert_eq!((guard.connection_id().get(), guard.names()), (own, &[name.clone()][..]));
-    assert_eq!((holder(name.as_str()), in_use(&locks)), (Some(own), 1));
+    assert_eq!((holder(name.as_str()), connections_in_use(&locks)), (Some(own), 1));
     assert!(guard.still_holds().unwrap());
     assert!(format!("{guard:?}").contains(name.as_str()));
     guard.release().unwrap();
     assert_free(name.as_str());
-    assert_eq!(in_use(&locks), 0);
+    assert_eq!(connections_in_use(&locks), 0);
     assert_healthy(locks.pool(), name.as_str());
 }
 
 #[test]
-fn a_guard_that_is_dropped_hands_its_lock_to_the_next_thread_as_one_that_is_released_does() {
+fn dropping_or_releasing_a_guard_hands_off_its_lock_to_the_next_thread() {
     for is_dropped in [false, true] {
-        let (locks, name) = (generous(2), lock_name("guard_hand_off"));
+        let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_hand_off"));
         let guard = locks.acquire(&lock(&name)).unwrap();
         let own = guard.connection_id().get();
         thread::scope(|scope| {
             let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             if is_dropped {
                 drop(guard);
             } else {
@@ -58,12 +58,12 @@ fn a_guard_that_is_dropped_hands_its_lock_to_the_next_thread_as_one_that_is_rele
 }
 
 #[test]
-fn a_guard_is_handed_a_lock_by_a_section() {
-    let (locks, name) = (generous(2), lock_name("guard_handed"));
+fn a_section_hands_off_its_lock_to_a_guard() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_handed"));
     let (own, guard) = thread::scope(|scope| {
         let outcome = locks.with_named_lock(&name, SOON, |conn| {
             let guard = scope.spawn(|| locks.acquire(&lock(&name)).unwrap());
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             Outcome::Ok((id(conn), guard))
         });
         let (own, guard) = outcome.unwrap();
@@ -75,7 +75,7 @@ fn a_guard_is_handed_a_lock_by_a_section() {
 }
 
 #[test]
-fn a_guard_held_for_longer_than_locks_are_handed_on_is_released() {
+fn a_guard_held_for_longer_than_max_hand_off_time_releases_its_lock_to_another_session() {
     let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(Duration::from_nanos(1)).build();
     let name = lock_name("guard_long");
     let guard = locks.acquire(&lock(&name)).unwrap();
@@ -91,27 +91,27 @@ fn a_guard_held_for_longer_than_locks_are_handed_on_is_released() {
 
 /// Of a pool of one, which would have none for it.
 #[test]
-fn the_timeout_covers_the_queue_in_which_no_connection_is_needed() {
-    let told = Arc::new(Told::default());
-    let locks = NamedLockPool::builder(pool(1)).event_handler(Box::new(Handler(told.clone()))).build();
+fn acquiring_a_guard_times_out_in_the_queue_without_a_checkout() {
+    let event_log = Arc::new(EventLog::default());
+    let locks = NamedLockPool::builder(pool(1)).event_handler(Box::new(Handler(event_log.clone()))).build();
     let (name, timeout) = (lock_name("guard_timeout"), Duration::from_millis(100));
     let guard = locks.acquire(&lock(&name)).unwrap();
     let refused = locks.acquire(&lock(&name).timeout(timeout)).unwrap_err();
     let NamedLockError::Timeout { waited, in_queue, in_checkout, .. } = refused else { panic!("{refused:?}") };
     assert!(waited >= timeout && in_queue >= timeout && in_checkout.is_zero(), "{in_queue:?} of {waited:?}");
     guard.release().unwrap();
-    assert_eq!(told.all(), ["waited", "timed out", "held"]);
+    assert_eq!(event_log.all(), ["waited", "timed out", "held"]);
     assert_free(name.as_str());
 }
 
 /// The queue would be wrong to take it for a thread that waits for itself.
 #[test]
-fn a_thread_waits_for_a_lock_whose_guard_it_has_given_to_another() {
-    let (locks, name) = (generous(2), lock_name("guard_given"));
+fn a_thread_may_wait_for_a_lock_whose_guard_it_moved_to_another_thread() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_given"));
     let guard = locks.acquire(&lock(&name)).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             guard.release().unwrap();
         });
         locks.acquire(&lock(&name)).expect("the other thread releases it").release().unwrap();
@@ -121,15 +121,16 @@ fn a_thread_waits_for_a_lock_whose_guard_it_has_given_to_another() {
 
 /// A waits for B's lock, and B for the one whose guard A has given away.
 #[test]
-fn a_guard_that_was_given_away_makes_no_deadlock() {
-    let (locks, given, other) = (generous(4), lock_name("guard_no_deadlock_a"), lock_name("guard_no_deadlock_b"));
+fn a_guard_moved_to_another_thread_causes_no_false_deadlock() {
+    let (locks, given, other) =
+        (with_unlimited_hand_offs(4), lock_name("guard_no_deadlock_a"), lock_name("guard_no_deadlock_b"));
     let guard = locks.acquire(&lock(&given)).unwrap();
     thread::scope(|scope| {
         let b = || locks.with_named_lock(&other, SOON, |_| locks.with_named_lock(&given, SOON, |_| Outcome::Ok(())));
         let b = scope.spawn(b);
-        wait_until_in_line(&locks, &given, 1);
+        wait_until_queued(&locks, &given, 1);
         scope.spawn(|| {
-            wait_until_in_line(&locks, &other, 1);
+            wait_until_queued(&locks, &other, 1);
             guard.release().unwrap();
         });
         locks.with_named_lock(&other, SOON, |_| Outcome::Ok(())).expect("b gets both and releases them");
@@ -142,7 +143,7 @@ fn a_guard_that_was_given_away_makes_no_deadlock() {
 /// As the documentation says.
 #[test]
 fn a_thread_that_waits_for_its_own_guard_waits_until_its_timeout() {
-    let (locks, name) = (generous(2), lock_name("guard_itself"));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_itself"));
     let guard = locks.acquire(&lock(&name)).unwrap();
     let refused = locks.acquire(&lock(&name).timeout(Duration::from_millis(50))).unwrap_err();
     assert!(refused.is_timeout(), "{refused:?}");
@@ -152,33 +153,33 @@ fn a_thread_that_waits_for_its_own_guard_waits_until_its_timeout() {
 
 #[test]
 fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
-    let (locks, name) = (generous(2), lock_name("guard_panic"));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_panic"));
     thread::scope(|scope| {
         let mut next = None;
         let unwound = catch_unwind(AssertUnwindSafe(|| {
             let mut guard = locks.acquire(&lock(&name)).unwrap();
             begin(&mut *guard).unwrap();
             next = Some(scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()))));
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             panic_on_purpose();
         }));
         assert_eq!(unwound.unwrap_err().downcast_ref(), Some(&"on purpose"));
         next.unwrap().join().unwrap().unwrap();
     });
     assert_free(name.as_str());
-    assert_eq!(in_use(&locks), 0);
+    assert_eq!(connections_in_use(&locks), 0);
     assert_healthy(locks.pool(), name.as_str());
 }
 
 /// Raw SQL may have left anything in the session.
 #[test]
-fn a_guard_that_is_dropped_by_a_panic_hands_off_no_session() {
-    let (locks, name) = (generous(2), lock_name("guard_panic_session"));
+fn a_guard_dropped_by_a_panic_does_not_hand_off_its_session() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_panic_session"));
     let guard = locks.acquire(&lock(&name)).unwrap();
     let own = guard.connection_id().get();
     thread::scope(|scope| {
         let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
-        wait_until_in_line(&locks, &name, 1);
+        wait_until_queued(&locks, &name, 1);
         let panics = scope.spawn(move || {
             let _guard = guard;
             panic_on_purpose()
@@ -189,8 +190,8 @@ fn a_guard_that_is_dropped_by_a_panic_hands_off_no_session() {
 }
 
 #[test]
-fn a_guard_that_is_forgotten_gives_no_thread_its_lock() {
-    let (locks, name) = (generous(2), lock_name("guard_forgotten"));
+fn a_leaked_guard_keeps_its_lock_and_its_connection() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_forgotten"));
     let guard = locks.acquire(&lock(&name)).unwrap();
     let own = guard.connection_id().get();
     mem::forget(guard);
@@ -201,31 +202,32 @@ fn a_guard_that_is_forgotten_gives_no_thread_its_lock() {
 }
 
 #[test]
-fn a_lost_lock_is_reported_at_the_release_and_the_next_thread_starts_afresh() {
-    let told = Arc::new(Told::default());
+fn a_lost_lock_is_reported_at_the_release_and_the_next_thread_gets_another_session() {
+    let event_log = Arc::new(EventLog::default());
     let builder = NamedLockPool::builder(pool(2)).max_hand_offs(1000).max_hand_off_time(SOON * 10);
-    let locks = builder.group_confirmation().event_handler(Box::new(Handler(told.clone()))).build();
+    let locks = builder.group_confirmation().event_handler(Box::new(Handler(event_log.clone()))).build();
     let name = lock_name("guard_lost");
     let guard = locks.acquire(&lock(&name)).unwrap();
     let own = guard.connection_id().get();
     thread::scope(|scope| {
         let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
-        wait_until_in_line(&locks, &name, 1);
+        wait_until_queued(&locks, &name, 1);
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
         let lost = guard.release();
         assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
         assert_ne!(next.join().unwrap().unwrap(), own);
     });
-    let mut told = told.all();
-    told.sort();
-    assert_eq!(told, ["held", "lost", "waited", "waited"]);
+    let mut event_log = event_log.all();
+    event_log.sort();
+    assert_eq!(event_log, ["held", "lost", "waited", "waited"]);
     assert_free(name.as_str());
 }
 
 #[test]
-fn one_guard_holds_several_locks_and_has_sections_over_others_on_its_connection() {
-    let (locks, a, b, other) = (generous(2), lock_name("guard_a"), lock_name("guard_b"), lock_name("guard_other"));
+fn a_guard_holds_several_locks_and_can_run_sections_over_other_locks() {
+    let (locks, a, b, other) =
+        (with_unlimited_hand_offs(2), lock_name("guard_a"), lock_name("guard_b"), lock_name("guard_other"));
     let several = NamedLock::all_of([&b, &a]).unwrap().timeout(SOON);
     let mut guard = locks.acquire(&several).unwrap();
     let own = guard.connection_id().get();
@@ -242,13 +244,13 @@ fn one_guard_holds_several_locks_and_has_sections_over_others_on_its_connection(
 }
 
 #[test]
-fn a_guard_is_kept_alive_and_then_the_next_thread_gets_its_lock() {
-    let (locks, name) = (generous(2), lock_name("guard_watched"));
+fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_watched"));
     let watched = locks.acquire(&lock(&name)).unwrap().keep_alive(Duration::from_millis(10)).unwrap();
     let own = watched.connection_id().get();
     thread::scope(|scope| {
         let next = scope.spawn(|| locks.with_named_lock(&name, SOON, |conn| Outcome::Ok(id(conn))));
-        wait_until_in_line(&locks, &name, 1);
+        wait_until_queued(&locks, &name, 1);
         assert!(!watched.lost(Duration::from_millis(50)));
         drop(watched);
         assert_eq!(next.join().unwrap().unwrap(), own);
@@ -264,7 +266,7 @@ fn a_guard_is_kept_alive_and_then_the_next_thread_gets_its_lock() {
 /// The thread that pings it waits on, with the guard and its connection: for a response to a ping, or to the release.
 #[test]
 fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the_next_thread() {
-    for is_known in [true, false] {
+    for waits_for_loss in [true, false] {
         let (network, name) = (Proxy::to(server()), lock_name("guard_silent"));
         // So that the silence meets no idle connection.
         let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(SOON);
@@ -272,7 +274,7 @@ fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the
         let lock = lock(&name).idle_limit(Duration::from_secs(5));
         let watched = locks.acquire(&lock).unwrap().keep_alive(Duration::from_secs(1)).unwrap();
         network.partition();
-        assert!(!is_known || watched.lost(SOON));
+        assert!(!waits_for_loss || watched.lost(SOON));
         drop(watched);
         locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).expect("the server is fine");
     }

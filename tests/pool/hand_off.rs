@@ -17,42 +17,42 @@ use log::Level;
 use testkit::{hooks::before_statement, logged::logged, world::*};
 
 use crate::{
-    events::{Handler, Told},
-    line::*,
+    events::{EventLog, Handler},
+    fixture::*,
 };
 
 /// Nothing but the query whether it is still held: no release, no ping of the pool, no acquire.
 #[test]
 fn a_hand_off_is_one_round_trip_on_the_same_connection() {
-    let (locks, name) = (generous(4), lock_name("one_round_trip"));
+    let (locks, name) = (with_unlimited_hand_offs(4), lock_name("one_round_trip"));
     assert_eq!(round_trips_of_hand_offs(&locks, &name, 8, 1), [1; 8]);
 }
 
 #[test]
-fn the_lock_is_free_when_no_thread_is_left() {
-    let (locks, name) = (generous(2), lock_name("nobody_left"));
-    assert_served(in_line(&locks, &name, 3, |_| (), |_, _| ()));
+fn the_lock_is_free_after_the_last_queued_thread() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("nobody_left"));
+    assert_all_ok(run_queued(&locks, &name, 3, |_| (), |_, _| ()));
     assert_free(name.as_str());
     let mut conn = locks.pool().get().unwrap();
     assert_eq!(sql_query("SELECT 1").execute(&mut conn), Ok(1));
 }
 
 #[test]
-fn another_session_gets_the_lock_after_as_many_hand_offs_as_allowed() {
+fn another_session_gets_the_lock_after_max_hand_offs() {
     let name = lock_name("max_hand_offs");
     let locks = NamedLockPool::builder(pool(4)).max_hand_offs(2).max_hand_off_time(SOON * 10).build();
     assert_eq!(sections_before_another_session(&locks, &name), 3);
 }
 
 #[test]
-fn another_session_gets_the_lock_once_the_time_for_hand_offs_is_over() {
+fn another_session_gets_the_lock_after_max_hand_off_time() {
     let name = lock_name("max_hand_off_time");
     let locks = NamedLockPool::builder(pool(4)).max_hand_offs(1000).max_hand_off_time(Duration::from_nanos(1)).build();
     assert_eq!(sections_before_another_session(&locks, &name), 1);
 }
 
 #[test]
-fn another_session_gets_the_lock_next_without_hand_offs() {
+fn another_session_gets_the_lock_next_if_hand_offs_are_disabled() {
     let name = lock_name("no_hand_off");
     let locks = NamedLockPool::builder(pool(4)).max_hand_offs(0).build();
     assert_eq!(sections_before_another_session(&locks, &name), 1);
@@ -73,7 +73,7 @@ fn sections_before_another_session(locks: &Locks, name: &LockName) -> usize {
             });
             wait_until_waiting(other_id);
         };
-        assert_served(in_line(locks, name, 8, first, |_, _| order.add("here")));
+        assert_all_ok(run_queued(locks, name, 8, first, |_, _| order.add("here")));
     });
     let order = order.entries();
     assert_eq!(order.len(), 10);
@@ -81,11 +81,11 @@ fn sections_before_another_session(locks: &Locks, name: &LockName) -> usize {
 }
 
 #[test]
-fn a_next_one_that_has_left_is_not_waited_for() {
-    let (locks, name) = (generous(2), lock_name("left"));
+fn the_lock_is_released_if_the_only_waiter_has_timed_out() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("left"));
     let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |_| {
-        let gives_up = || locks.with_named_lock(&name, Duration::from_millis(20), |_| Outcome::Ok(()));
-        let left = std::thread::scope(|scope| scope.spawn(gives_up).join().unwrap());
+        let times_out = || locks.with_named_lock(&name, Duration::from_millis(20), |_| Outcome::Ok(()));
+        let left = std::thread::scope(|scope| scope.spawn(times_out).join().unwrap());
         assert!(matches!(left, Err(NamedLockError::Timeout { .. })), "{left:?}");
         Ok(())
     });
@@ -94,11 +94,11 @@ fn a_next_one_that_has_left_is_not_waited_for() {
 }
 
 #[test]
-fn a_lock_is_released_if_the_next_one_leaves_during_its_hand_off() {
-    let (locks, name) = (generous(1), lock_name("unclaimed"));
+fn the_lock_is_released_if_the_next_thread_times_out_during_the_hand_off() {
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("unclaimed"));
     let mut guard = locks.acquire(&NamedLock::new(&name).unwrap()).unwrap();
-    let (own, (of_next, wanted)) = (guard.connection_id().get(), (locks.clone(), name.clone()));
-    let next = thread::spawn(move || of_next.with_named_lock(wanted, Duration::from_secs(1), |_| Outcome::Ok(())));
+    let (own, (next_locks, wanted)) = (guard.connection_id().get(), (locks.clone(), name.clone()));
+    let next = thread::spawn(move || next_locks.with_named_lock(wanted, Duration::from_secs(1), |_| Outcome::Ok(())));
     wait_until("the next one to be in line", || locks.waiting(&name) == 1 || next.is_finished());
     guard.set_instrumentation(before_statement(1, "", || assert!(next.join().unwrap().unwrap_err().is_timeout())));
     let entries = logged(|| guard.release().unwrap());
@@ -111,14 +111,14 @@ fn a_lock_is_released_if_the_next_one_leaves_during_its_hand_off() {
 }
 
 #[test]
-fn work_that_fails_hands_on_what_was_confirmed_only() {
-    let (locks, name) = (grouped(pool(2)), lock_name("fails_grouped"));
+fn with_group_confirmation_a_failed_closure_does_not_hand_off_a_killed_session() {
+    let (locks, name) = (with_group_confirmation(pool(2)), lock_name("fails_grouped"));
     let (entered, has_entered) = mpsc::channel();
     let dies = || {
         locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
             let own = id(conn);
             entered.send(own).unwrap();
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             kill(own);
             loop {
                 sql_query("SELECT 1").execute(conn)?;
@@ -136,15 +136,15 @@ fn work_that_fails_hands_on_what_was_confirmed_only() {
 }
 
 #[test]
-fn a_section_that_returns_anything_confirms_its_hand_off() {
-    let (locks, name) = (grouped(pool(2)), lock_name("anything_grouped"));
+fn with_group_confirmation_the_section_method_reports_a_killed_session_only_to_its_own_caller() {
+    let (locks, name) = (with_group_confirmation(pool(2)), lock_name("anything_grouped"));
     let (entered, has_entered) = mpsc::channel();
     let lock = NamedLock::new(&name).unwrap().timeout(SOON);
     let section = || {
         locks.section(&lock, |conn| {
             let own = id(conn);
             entered.send(()).unwrap();
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             kill(own);
             wait_until("the killed session to be gone", || !is_alive(own));
         })
@@ -159,9 +159,9 @@ fn a_section_that_returns_anything_confirms_its_hand_off() {
 }
 
 #[test]
-fn a_transaction_left_open_is_never_handed_on() {
-    let (locks, name) = (grouped(pool(2)), lock_name("open_grouped"));
-    let (first, others) = in_line(&locks, &name, 1, |conn| begin(conn).unwrap(), |conn, _| begin(conn).is_ok());
+fn a_transaction_left_open_is_not_handed_off() {
+    let (locks, name) = (with_group_confirmation(pool(2)), lock_name("open_grouped"));
+    let (first, others) = run_queued(&locks, &name, 1, |conn| begin(conn).unwrap(), |conn, _| begin(conn).is_ok());
     assert!(matches!(first, Err(NamedLockError::TransactionLeftOpen { .. })), "{first:?}");
     assert!(matches!(others[0], Err(NamedLockError::TransactionLeftOpen { depth: Some(1), .. })), "{:?}", others[0]);
     assert_free(name.as_str());
@@ -169,9 +169,9 @@ fn a_transaction_left_open_is_never_handed_on() {
 
 /// A lock that was handed on is a lock like any other: its next section can lose it, and is told so.
 #[test]
-fn a_session_that_is_killed_after_a_hand_off_is_lost_to_its_section_only() {
-    let (locks, name) = (generous(2), lock_name("killed_later"));
-    let (first, others) = in_line(&locks, &name, 3, id, |conn, number| {
+fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("killed_later"));
+    let (first, others) = run_queued(&locks, &name, 3, id, |conn, number| {
         let own = id(conn);
         if number == 1 {
             kill(own);
@@ -188,7 +188,7 @@ fn a_session_that_is_killed_after_a_hand_off_is_lost_to_its_section_only() {
 
 /// On MySQL, the query whether the lock is held can't tell of the transaction.
 #[test]
-fn a_transaction_begun_by_raw_sql_is_handed_on_by_mysql_only() {
+fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     let (name, table) = (lock_name("raw"), fresh("raw"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let manager = CleanSessions::new(Manager::new(server().url()));
@@ -212,7 +212,7 @@ fn a_transaction_begun_by_raw_sql_is_handed_on_by_mysql_only() {
 
 /// Any other section would begin without some of its locks, or with one that it does not release.
 #[test]
-fn a_lock_is_handed_off_only_between_plain_sections() {
+fn a_lock_is_handed_off_only_between_non_reentrant_sections_over_a_single_lock() {
     let name = fresh("kinds");
     let plain = || NamedLock::new(&name).unwrap();
     let several = || NamedLock::all_of([name.clone(), format!("{name}_too")]).unwrap();
@@ -226,16 +226,16 @@ fn a_lock_is_handed_off_only_between_plain_sections() {
         (shared.exclusive(), shared.shared(), 0),
         (shared.exclusive(), shared.exclusive(), 0),
     ] {
-        let told = Arc::new(Told::default());
+        let event_log = Arc::new(EventLog::default());
         let locks = NamedLockPool::builder(pool(2)).max_hand_off_time(NEVER);
-        let locks = locks.event_handler(Box::new(Handler(told.clone()))).build();
+        let locks = locks.event_handler(Box::new(Handler(event_log.clone()))).build();
         let guard = locks.acquire(&first.clone().timeout(SOON)).unwrap();
         thread::scope(|scope| {
             scope.spawn(|| locks.run(&second.clone().timeout(PATIENCE), |_| Outcome::Ok(())).unwrap());
-            wait_until_in_line(&locks, &first.names()[0], 1);
+            wait_until_queued(&locks, &first.names()[0], 1);
             guard.release().unwrap();
         });
-        let handed_off = told.all().iter().filter(|event| event.starts_with("handed")).count();
+        let handed_off = event_log.all().iter().filter(|event| event.starts_with("handed")).count();
         assert_eq!(handed_off, hand_offs, "from {first:?} to {second:?}");
     }
 }

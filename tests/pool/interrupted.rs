@@ -4,10 +4,10 @@ use diesel::r2d2::Pool;
 use diesel_named_lock::pool::NamedLockPool;
 use testkit::{interrupting::InterruptingProxy, world::*};
 
-use crate::line::*;
+use crate::fixture::*;
 
 #[test]
-fn a_lock_is_handed_on_however_often_the_query_is_interrupted() {
+fn a_hand_off_succeeds_if_its_query_is_interrupted_repeatedly() {
     for times in [1, 2, 4, 5, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
@@ -17,7 +17,7 @@ fn a_lock_is_handed_on_however_often_the_query_is_interrupted() {
             proxy.interrupt(times, "");
             own
         };
-        let (first, others) = in_line(&locks, &name, 1, first, |conn, _| id(conn));
+        let (first, others) = run_queued(&locks, &name, 1, first, |conn, _| id(conn));
         let first = first.unwrap_or_else(|error| panic!("interrupted {times} times: {error}"));
         assert_eq!(others[0].as_ref().ok(), Some(&first), "interrupted {times} times: {others:?}");
         assert_eq!(proxy.interrupted(), times);
@@ -27,7 +27,7 @@ fn a_lock_is_handed_on_however_often_the_query_is_interrupted() {
 }
 
 #[test]
-fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_query_is_interrupted() {
+fn group_confirmation_succeeds_if_its_query_is_interrupted_repeatedly() {
     for times in [1, 4, 9] {
         let (proxy, name) = (InterruptingProxy::to(server().tcp_url()), lock_name("interrupted_group"));
         let pool = Pool::builder().max_size(2).connection_timeout(SOON).build(Manager::new(proxy.url())).unwrap();
@@ -39,7 +39,7 @@ fn sections_that_are_confirmed_as_a_group_are_ok_however_often_the_query_is_inte
             }
             own
         };
-        let (first, others) = in_line(&builder.group_confirmation().build(), &name, 4, id, other);
+        let (first, others) = run_queued(&builder.group_confirmation().build(), &name, 4, id, other);
         let first = first.unwrap_or_else(|error| panic!("interrupted {times} times: {error}"));
         for other in others {
             assert_eq!(other.unwrap_or_else(|error| panic!("interrupted {times} times: {error}")), first);

@@ -2,11 +2,11 @@
 //! `DATABASE_URL`.
 
 mod events;
+mod fixture;
 mod group_confirmation;
 mod guards;
 mod hand_off;
 mod interrupted;
-mod line;
 mod nested;
 #[cfg(all(feature = "bb8", feature = "deadpool"))]
 mod nonblocking;

@@ -10,11 +10,11 @@ use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};
 
 use testkit::world::*;
 
-use crate::line::*;
+use crate::fixture::*;
 
 #[test]
 fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
-    let (locks, name) = (generous(2), lock_name("itself"));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("itself"));
     let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |_| {
         let start = Instant::now();
         let inner = locks.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
@@ -29,8 +29,8 @@ fn a_thread_that_would_wait_for_itself_is_refused_at_once() {
 }
 
 #[test]
-fn a_section_on_the_connection_of_the_outer_one_is_refused() {
-    let (locks, name) = (generous(2), lock_name("inner"));
+fn a_nested_section_over_the_same_lock_and_connection_is_refused_unless_it_is_reentrant() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("inner"));
     let outcome: Outcome<()> = locks.with_named_lock(&name, SOON, |conn| {
         let own = id(conn);
         let inner = conn.with_named_lock(&name, SOON, |_| Outcome::Ok(()));
@@ -45,8 +45,8 @@ fn a_section_on_the_connection_of_the_outer_one_is_refused() {
 }
 
 #[test]
-fn a_section_over_another_lock_may_be_inside() {
-    let (locks, a, b) = (generous(2), lock_name("outer"), lock_name("within"));
+fn a_section_over_another_lock_can_be_nested() {
+    let (locks, a, b) = (with_unlimited_hand_offs(2), lock_name("outer"), lock_name("within"));
     let outcome = locks.with_named_lock(&a, SOON, |_| locks.with_named_lock(&b, SOON, |_| Outcome::Ok("in")));
     assert_eq!(outcome.unwrap(), "in");
     assert_free(a.as_str());
@@ -55,8 +55,8 @@ fn a_section_over_another_lock_may_be_inside() {
 
 /// The server sees nothing of it: neither thread waits there.
 #[test]
-fn two_threads_that_would_wait_for_each_other_get_a_deadlock() {
-    let (locks, a, b) = (generous(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
+fn one_of_two_threads_that_would_wait_for_each_other_gets_a_deadlock_error() {
+    let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
     let inside = AtomicU32::new(0);
     let nested = |outer, inner| {
         locks.with_named_lock(outer, SOON, |_| {
@@ -80,13 +80,13 @@ fn two_threads_that_would_wait_for_each_other_get_a_deadlock() {
 
 /// Who does not wait is in no deadlock.
 #[test]
-fn trying_for_the_lock_of_a_thread_that_waits_for_this_one_gives_none() {
-    let (locks, a, b) = (generous(4), lock_name("tried_a"), lock_name("tried_b"));
+fn trying_the_lock_of_a_thread_that_waits_for_this_thread_returns_none_and_no_deadlock() {
+    let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("tried_a"), lock_name("tried_b"));
     thread::scope(|scope| {
         let outcome: Outcome<_> = locks.with_named_lock(&a, SOON, |_| {
             let waits = || locks.with_named_lock(&b, SOON, |_| locks.with_named_lock(&a, SOON, |_| Outcome::Ok(())));
             let other = scope.spawn(waits);
-            wait_until_in_line(&locks, &a, 1);
+            wait_until_queued(&locks, &a, 1);
             Ok((locks.try_with_named_lock(&b, |_| Outcome::Ok(())), other))
         });
         let (tried, other) = outcome.unwrap();
@@ -97,7 +97,7 @@ fn trying_for_the_lock_of_a_thread_that_waits_for_this_one_gives_none() {
 
 #[test]
 fn a_reentrant_lock_runs_on_a_connection_of_the_pool() {
-    let (locks, name) = (generous(2), lock_name("reentrant"));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("reentrant"));
     let lock = NamedLock::new(&name).unwrap().reentrant().timeout(SOON);
     let outcome = locks.run(&lock, |conn| lock.run(conn, |_| Outcome::Ok("in")));
     assert_eq!(outcome.unwrap(), "in");

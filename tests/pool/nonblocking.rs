@@ -31,7 +31,7 @@ use tokio::{
 };
 
 #[derive(Debug, Default)]
-struct Seen {
+struct EventCounts {
     handed_off: AtomicU32,
     timed_out: AtomicU32,
     lost: AtomicU32,
@@ -39,7 +39,7 @@ struct Seen {
     waited: std::sync::Mutex<Vec<[bool; 2]>>,
 }
 
-impl HandleLockEvent for Seen {
+impl HandleLockEvent for EventCounts {
     fn handle_waited(&self, event: WaitedEvent<'_>) {
         self.waited.lock().unwrap().push([event.in_queue, event.in_checkout].map(|time| !time.is_zero()));
     }
@@ -57,34 +57,34 @@ impl HandleLockEvent for Seen {
     }
 }
 
-fn watched<P: ConnectionPool<Db>>(pool: P) -> (NamedLockPool<P, Db>, Arc<Seen>) {
-    let seen = Arc::new(Seen::default());
+fn with_event_counts<P: ConnectionPool<Db>>(pool: P) -> (NamedLockPool<P, Db>, Arc<EventCounts>) {
+    let events = Arc::new(EventCounts::default());
     let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(LONG);
-    (builder.event_handler(Box::new(seen.clone())).build(), seen)
+    (builder.event_handler(Box::new(events.clone())).build(), events)
 }
 
 on_either_pool! {
-    tasks_are_alone_and_are_handed_the_lock_in_turn => are_alone(2);
-    a_task_that_waits_needs_no_connection => needs_no_connection(1);
-    a_task_that_is_dropped_in_line_leaves_it => leaves_the_line(1);
-    a_section_that_is_dropped_is_followed_by_the_next_task => is_followed(2);
-    a_statement_that_runs_when_its_section_is_dropped_is_killed => is_killed(2);
-    a_task_that_is_dropped_as_it_is_called_strands_nobody => strands_nobody(2);
-    the_timeout_covers_the_queue => times_out(1);
-    a_lock_that_is_busy_is_not_tried_for_long => tries(2);
-    several_locks_and_transactions_run_on_the_pool => runs_all(1);
-    a_panic_of_the_closure_releases_the_lock => survives_a_panic(1);
-    what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_pool => begins_and_panics(1);
-    a_guard_hands_its_lock_on => guards_hand_on(2);
-    a_lost_lock_is_told => is_lost(1);
-    no_lock_is_handed_on_once_the_time_for_that_is_over => is_released_in_time(1);
-    a_task_queues_for_each_of_its_locks => queues_for_each(1);
-    a_pool_without_a_connection_is_told => is_exhausted(1);
-    a_turn_that_comes_too_late_is_no_lack_of_connections => comes_too_late(2);
+    sections_never_overlap_and_most_get_the_lock_by_hand_off => contend_from_many_tasks(2);
+    a_task_that_waits_needs_no_connection => queue_on_a_pool_of_one(1);
+    a_dropped_task_leaves_the_queue => drop_a_queued_task(1);
+    the_next_task_gets_the_lock_of_a_dropped_section => drop_the_holder(2);
+    a_statement_that_runs_when_its_section_is_dropped_is_killed => drop_during_a_statement(2);
+    tasks_dropped_around_their_turn_do_not_block_the_queue => drop_many_tasks(2);
+    the_timeout_covers_the_queue => time_out_in_the_queue(1);
+    trying_returns_none_only_while_the_lock_is_busy => try_a_busy_and_a_free_lock(2);
+    several_locks_and_transactions_run_on_the_pool => run_each_kind_of_section(1);
+    a_panic_of_the_closure_releases_the_lock => panic_in_the_closure(1);
+    a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_pool => panic_in_a_raw_transaction(1);
+    a_guard_hands_off_its_lock => hand_off_between_guards(2);
+    a_lost_lock_is_reported => lose_the_lock(1);
+    no_lock_is_handed_off_after_max_hand_off_time => release_after_max_hand_off_time(1);
+    a_section_over_two_locks_also_queues_for_the_second_lock => queue_for_the_second_lock(1);
+    a_section_on_an_exhausted_pool_fails_for_lack_of_a_connection => exhaust_the_pool(1);
+    a_turn_taken_after_the_deadline_returns_timeout_instead_of_no_connection => take_a_turn_after_the_deadline(2);
 }
 
-async fn are_alone<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, seen)) = (fresh("alone"), watched(pool));
+async fn contend_from_many_tasks<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, events)) = (fresh("alone"), with_event_counts(pool));
     let inside = Arc::new(Mutex::new(()));
     let mut tasks = JoinSet::new();
     for _ in 0..40 {
@@ -101,7 +101,7 @@ async fn are_alone<P: ConnectionPool<Db>>(pool: P) {
         });
     }
     tasks.join_all().await;
-    assert!(seen.handed_off.load(Ordering::Relaxed) > 60, "{seen:?}");
+    assert!(events.handed_off.load(Ordering::Relaxed) > 60, "{events:?}");
     assert_eq!(locks.total_waiting(), 0);
     assert_free(&name);
 }
@@ -114,16 +114,16 @@ async fn hold<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) 
     section.await.unwrap();
 }
 
-async fn pass<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) {
+async fn run_empty_section<P: ConnectionPool<Db>>(locks: NamedLockPool<P, Db>, name: String) {
     locks.with_named_lock(&*name, LONG, async |_| Ok::<_, NamedLockError>(())).await.unwrap();
 }
 
-async fn needs_no_connection<P: ConnectionPool<Db>>(pool: P) {
+async fn queue_on_a_pool_of_one<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("queue"), NamedLockPool::new(pool));
     let lock_name = LockName::new(&name).unwrap();
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
     until("the lock to be held", || holder(&name).is_some()).await;
-    let waits = [(); 5].map(|()| tokio::spawn(pass(locks.clone(), name.clone())));
+    let waits = [(); 5].map(|()| tokio::spawn(run_empty_section(locks.clone(), name.clone())));
     until("all of them to wait", || locks.waiting(&lock_name) == 5).await;
     assert_eq!(locks.pool().size(), 1);
     holds.abort();
@@ -133,11 +133,11 @@ async fn needs_no_connection<P: ConnectionPool<Db>>(pool: P) {
     assert_free_soon(&name);
 }
 
-async fn leaves_the_line<P: ConnectionPool<Db>>(pool: P) {
+async fn drop_a_queued_task<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("leaves"), NamedLockPool::new(pool));
     let holds = tokio::spawn(hold(locks.clone(), name.clone()));
     until("the lock to be held", || holder(&name).is_some()).await;
-    let [leaves, stays] = [(); 2].map(|()| tokio::spawn(pass(locks.clone(), name.clone())));
+    let [leaves, stays] = [(); 2].map(|()| tokio::spawn(run_empty_section(locks.clone(), name.clone())));
     until("both to wait", || locks.total_waiting() == 2).await;
     leaves.abort();
     until("one to be left", || locks.total_waiting() == 1).await;
@@ -146,19 +146,19 @@ async fn leaves_the_line<P: ConnectionPool<Db>>(pool: P) {
     assert_free_soon(&name);
 }
 
-async fn is_followed<P: ConnectionPool<Db>>(pool: P) {
+async fn drop_the_holder<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("followed"), NamedLockPool::new(pool));
     for _ in 0..5 {
         let holds = tokio::spawn(hold(locks.clone(), name.clone()));
         until("the lock to be held", || holder(&name).is_some()).await;
-        let next = tokio::spawn(pass(locks.clone(), name.clone()));
+        let next = tokio::spawn(run_empty_section(locks.clone(), name.clone()));
         until("the next one to wait", || locks.total_waiting() == 1).await;
         holds.abort();
         next.await.unwrap();
     }
 }
 
-async fn is_killed<P: ConnectionPool<Db>>(pool: P) {
+async fn drop_during_a_statement<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("killed"), NamedLockPool::new(pool));
     let sleeps = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
@@ -173,33 +173,33 @@ async fn is_killed<P: ConnectionPool<Db>>(pool: P) {
     sleeps.abort();
     // A test waits for far less than the statement would take.
     until("the lock to be free", || holder(&name).is_none()).await;
-    pass(locks, name).await;
+    run_empty_section(locks, name).await;
 }
 
-async fn strands_nobody<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, _)) = (fresh("called"), watched(pool));
+async fn drop_many_tasks<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, _)) = (fresh("called"), with_event_counts(pool));
     let mut tasks = JoinSet::new();
     for index in 0..300_u64 {
         let (name, locks) = (name.clone(), locks.clone());
         tasks.spawn(async move {
             let patience = Duration::from_micros(index % 7 * 300);
             let stays = index % 3 == 0;
-            let passes = pass(locks, name);
+            let empty_section = run_empty_section(locks, name);
             if stays {
-                passes.await;
+                empty_section.await;
             } else {
-                let _ = tokio::time::timeout(patience, passes).await;
+                let _ = tokio::time::timeout(patience, empty_section).await;
             }
         });
     }
     tasks.join_all().await;
     assert_eq!(locks.total_waiting(), 0);
     assert_free_soon(&name);
-    pass(locks, name).await;
+    run_empty_section(locks, name).await;
 }
 
-async fn times_out<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, seen)) = (fresh("timeout"), watched(pool));
+async fn time_out_in_the_queue<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, events)) = (fresh("timeout"), with_event_counts(pool));
     let (held, holding) = oneshot::channel();
     let holds = tokio::spawn({
         let (locks, name) = (locks.clone(), name.clone());
@@ -222,11 +222,11 @@ async fn times_out<P: ConnectionPool<Db>>(pool: P) {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(seen.timed_out.load(Ordering::Relaxed), 1);
+    assert_eq!(events.timed_out.load(Ordering::Relaxed), 1);
     holds.abort();
 }
 
-async fn tries<P: ConnectionPool<Db>>(pool: P) {
+async fn try_a_busy_and_a_free_lock<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("tries"), NamedLockPool::new(pool));
     let elsewhere = hold_elsewhere(&name);
     let tried = locks.try_with_named_lock(&*name, async |_| Ok::<_, NamedLockError>(())).await;
@@ -237,7 +237,7 @@ async fn tries<P: ConnectionPool<Db>>(pool: P) {
     assert_eq!(tried.unwrap(), Some(7));
 }
 
-async fn runs_all<P: ConnectionPool<Db>>(pool: P) {
+async fn run_each_kind_of_section<P: ConnectionPool<Db>>(pool: P) {
     let (names, locks) = ([fresh("b"), fresh("a")], NamedLockPool::new(pool));
     let all = NamedLock::all_of(names.clone()).unwrap();
     let both = locks.run(&all, async |conn| {
@@ -256,7 +256,7 @@ async fn runs_all<P: ConnectionPool<Db>>(pool: P) {
     names.iter().for_each(|name| assert_free(name));
 }
 
-async fn begins_and_panics<P: ConnectionPool<Db>>(pool: P) {
+async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
     let (name, table, locks) = (fresh("raw_panic"), fresh("raw_panic"), NamedLockPool::new(pool));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let panics = tokio::spawn({
@@ -279,7 +279,7 @@ async fn begins_and_panics<P: ConnectionPool<Db>>(pool: P) {
     assert_eq!(testkit::world::number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
-async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
+async fn panic_in_the_closure<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("panic"), NamedLockPool::new(pool));
     let panics = tokio::spawn({
         let (name, locks) = (name.clone(), locks.clone());
@@ -288,11 +288,11 @@ async fn survives_a_panic<P: ConnectionPool<Db>>(pool: P) {
     assert!(panics.await.unwrap_err().is_panic());
     assert_free(&name);
     assert_eq!(locks.pool().size(), 0, "its connection is closed at once");
-    pass(locks, name).await;
+    run_empty_section(locks, name).await;
 }
 
-async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, seen)) = (fresh("guard"), watched(pool));
+async fn hand_off_between_guards<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, events)) = (fresh("guard"), with_event_counts(pool));
     let lock = NamedLock::new(&*name).unwrap().timeout(LONG);
     let mut guard = locks.acquire(&lock).await.unwrap();
     let session = guard.connection_id();
@@ -306,62 +306,63 @@ async fn guards_hand_on<P: ConnectionPool<Db>>(pool: P) {
     guard.release().await.unwrap();
     let next = tokio::time::timeout(SOON, next).await.expect("the hand-off wakes it").unwrap();
     assert_eq!(next.connection_id(), session);
-    assert_eq!(seen.handed_off.load(Ordering::Relaxed), 1);
-    assert!(matches!(seen.waited.lock().unwrap()[..], [[_, true], [true, false]]), "{seen:?}");
+    assert_eq!(events.handed_off.load(Ordering::Relaxed), 1);
+    assert!(matches!(events.waited.lock().unwrap()[..], [[_, true], [true, false]]), "{events:?}");
     drop(next);
     assert_free_soon(&name);
-    pass(locks, name).await;
+    run_empty_section(locks, name).await;
 }
 
-async fn is_lost<P: ConnectionPool<Db>>(pool: P) {
-    let (name, (locks, seen)) = (fresh("lost"), watched(pool));
+async fn lose_the_lock<P: ConnectionPool<Db>>(pool: P) {
+    let (name, (locks, events)) = (fresh("lost"), with_event_counts(pool));
     let mut guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
     guard.batch_execute(&format!("DO RELEASE_LOCK('{name}')")).await.unwrap();
     guard.release().await.unwrap_err();
-    assert_eq!(seen.lost.load(Ordering::Relaxed), 1);
+    assert_eq!(events.lost.load(Ordering::Relaxed), 1);
 }
 
-async fn is_released_in_time<P: ConnectionPool<Db>>(pool: P) {
+async fn release_after_max_hand_off_time<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("in_time"), NamedLockPool::builder(pool).max_hand_off_time(Duration::ZERO).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
-    let mut next = pin!(pass(locks.clone(), name.clone()));
+    let mut next = pin!(run_empty_section(locks.clone(), name.clone()));
     assert!(polled(1, next.as_mut()).await.is_none(), "it is in line");
     guard.release().await.unwrap();
     assert_free(&name);
     next.await;
 }
 
-async fn queues_for_each<P: ConnectionPool<Db>>(pool: P) {
-    let (both, (locks, seen)) = (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), watched(pool));
+async fn queue_for_the_second_lock<P: ConnectionPool<Db>>(pool: P) {
+    let (both, (locks, events)) =
+        (NamedLock::all_of([fresh("a"), fresh("b")]).unwrap().timeout(LONG), with_event_counts(pool));
     let guard = locks.acquire(&NamedLock::new(&both.names()[1]).unwrap()).await.unwrap();
     let mut section = pin!(locks.run(&both, async |_| Ok::<_, NamedLockError>(())));
     assert!(polled(1, section.as_mut()).await.is_none());
     assert_eq!(locks.waiting(&both.names()[1]), 1);
     guard.release().await.unwrap();
     section.await.unwrap();
-    assert_eq!(seen.handed_off.load(Ordering::Relaxed), 0);
+    assert_eq!(events.handed_off.load(Ordering::Relaxed), 0);
 }
 
 /// A timeout that has to expire, but not before its section has entered the queue, even on a busy machine.
-const EXPIRES: Duration = Duration::from_secs(5);
+const EXPIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn is_exhausted<P: ConnectionPool<Db>>(pool: P) {
+async fn exhaust_the_pool<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("exhausted"), NamedLockPool::new(pool));
     let taken = locks.pool().get().await.unwrap();
-    let refused = locks.with_named_lock(&*name, EXPIRES, async |_| Ok::<_, NamedLockError>(())).await;
+    let refused = locks.with_named_lock(&*name, EXPIRING_TIMEOUT, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::NoConnection { .. })), "{refused:?}");
     drop(taken);
-    pass(locks, name).await;
+    run_empty_section(locks, name).await;
 }
 
-async fn comes_too_late<P: ConnectionPool<Db>>(pool: P) {
+async fn take_a_turn_after_the_deadline<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("too_late"), NamedLockPool::builder(pool).max_hand_offs(0).build());
     let guard = locks.acquire(&NamedLock::new(&*name).unwrap()).await.unwrap();
-    let mut late = pin!(locks.with_named_lock(&*name, EXPIRES, async |_| Ok::<_, NamedLockError>(())));
+    let mut late = pin!(locks.with_named_lock(&*name, EXPIRING_TIMEOUT, async |_| Ok::<_, NamedLockError>(())));
     assert!(polled(1, late.as_mut()).await.is_none(), "it is in line");
     guard.release().await.unwrap();
-    tokio::time::sleep(EXPIRES).await;
+    tokio::time::sleep(EXPIRING_TIMEOUT).await;
     let late = late.await;
     assert!(matches!(late, Err(NamedLockError::Timeout { .. })), "{late:?}");
-    pass(locks.clone(), name.clone()).await;
+    run_empty_section(locks.clone(), name.clone()).await;
 }

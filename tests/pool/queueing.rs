@@ -21,31 +21,36 @@ use diesel_named_lock::{LockName, NamedLock, pool::NamedLockPool};
 
 use testkit::world::*;
 
-use crate::line::*;
+use crate::fixture::*;
 
 #[test]
 fn a_thread_that_waits_uses_no_connection() {
-    let (locks, name) = (generous(2), lock_name("no_connection"));
-    let (first, others) =
-        in_line(&locks, &name, 16, |_| (in_use(&locks), locks.pool().get().is_ok()), |_, _| in_use(&locks));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("no_connection"));
+    let (first, others) = run_queued(
+        &locks,
+        &name,
+        16,
+        |_| (connections_in_use(&locks), locks.pool().get().is_ok()),
+        |_, _| connections_in_use(&locks),
+    );
     assert_eq!(first.unwrap(), (1, true), "the holder's own; and another is free for the rest of the application");
-    for in_use in others {
-        assert_eq!(in_use.unwrap(), 1);
+    for connections_in_use in others {
+        assert_eq!(connections_in_use.unwrap(), 1);
     }
-    assert_eq!(in_use(&locks), 0);
+    assert_eq!(connections_in_use(&locks), 0);
 }
 
 #[test]
-fn one_thread_only_waits_on_the_server() {
-    let (locks, name) = (generous(4), lock_name("one_on_server"));
+fn only_one_thread_waits_on_the_server() {
+    let (locks, name) = (with_unlimited_hand_offs(4), lock_name("one_on_server"));
     let elsewhere = hold_elsewhere(name.as_str());
     thread::scope(|scope| {
         let threads: Vec<_> = (0..8)
-            .map(|_| scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(in_use(&locks)))))
+            .map(|_| scope.spawn(|| locks.with_named_lock(&name, SOON, |_| Outcome::Ok(connections_in_use(&locks)))))
             .collect();
-        wait_until_in_line(&locks, &name, 7);
-        wait_until("the other one to have a connection", || in_use(&locks) > 0);
-        assert_eq!(in_use(&locks), 1);
+        wait_until_queued(&locks, &name, 7);
+        wait_until("the other one to have a connection", || connections_in_use(&locks) > 0);
+        assert_eq!(connections_in_use(&locks), 1);
         drop(elsewhere);
         for thread in threads {
             assert_eq!(thread.join().unwrap().unwrap(), 1);
@@ -55,17 +60,17 @@ fn one_thread_only_waits_on_the_server() {
 
 #[test]
 fn threads_are_served_in_the_order_in_which_they_came() {
-    let (locks, name, order) = (generous(4), lock_name("fifo"), Log::default());
-    assert_served(in_line(&locks, &name, 12, |_| (), |_, number| order.add(number)));
+    let (locks, name, order) = (with_unlimited_hand_offs(4), lock_name("fifo"), Log::default());
+    assert_all_ok(run_queued(&locks, &name, 12, |_| (), |_, number| order.add(number)));
     assert_eq!(order.entries(), (0..12).collect::<Vec<_>>());
 }
 
 /// Also if every section acquires and releases.
 #[test]
-fn threads_are_served_in_their_order_without_hand_offs_too() {
+fn threads_are_served_in_order_if_hand_offs_are_disabled() {
     let (name, order) = (lock_name("fifo_plain"), Log::default());
     let locks = NamedLockPool::builder(pool(4)).max_hand_offs(0).build();
-    assert_served(in_line(&locks, &name, 12, |_| (), |_, number| order.add(number)));
+    assert_all_ok(run_queued(&locks, &name, 12, |_| (), |_, number| order.add(number)));
     assert_eq!(order.entries(), (0..12).collect::<Vec<_>>());
 }
 
@@ -102,9 +107,9 @@ fn sections_never_overlap() {
 
 /// Otherwise the next one would need a second connection, or wait for this one.
 #[test]
-fn a_connection_is_back_in_the_pool_before_the_next_thread_is_called() {
+fn a_connection_is_back_in_the_pool_before_the_next_thread_is_woken() {
     static LOCKS: OnceLock<(Locks, LockName)> = OnceLock::new();
-    static IN_LINE: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+    static QUEUE_LENGTHS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
 
     #[derive(Debug)]
     struct AtCheckIn;
@@ -112,7 +117,7 @@ fn a_connection_is_back_in_the_pool_before_the_next_thread_is_called() {
     impl HandleEvent for AtCheckIn {
         fn handle_checkin(&self, _: CheckinEvent) {
             let (locks, name) = LOCKS.get().expect("the pool is in use");
-            IN_LINE.lock().unwrap().push(locks.waiting(name));
+            QUEUE_LENGTHS.lock().unwrap().push(locks.waiting(name));
         }
     }
 
@@ -120,13 +125,13 @@ fn a_connection_is_back_in_the_pool_before_the_next_thread_is_called() {
     let pool = pool.build(Manager::new(server().url())).expect("a pool");
     let locks = NamedLockPool::builder(pool).max_hand_offs(0).build();
     let (locks, name) = LOCKS.get_or_init(|| (locks, lock_name("check_in")));
-    assert_served(in_line(locks, name, 2, |_| (), |_, _| ()));
-    assert_eq!(*IN_LINE.lock().unwrap(), [2, 1, 0]);
+    assert_all_ok(run_queued(locks, name, 2, |_| (), |_, _| ()));
+    assert_eq!(*QUEUE_LENGTHS.lock().unwrap(), [2, 1, 0]);
 }
 
 #[test]
-fn locks_of_other_names_do_not_wait() {
-    let (locks, name, other) = (generous(2), lock_name("name"), lock_name("other"));
+fn a_section_does_not_wait_for_a_lock_with_another_name() {
+    let (locks, name, other) = (with_unlimited_hand_offs(2), lock_name("name"), lock_name("other"));
     let outcome: Outcome<_> = locks.with_named_lock(&name, SOON, |_| {
         thread::scope(|scope| {
             scope.spawn(|| locks.with_named_lock(&other, SOON, |_| Outcome::Ok("in"))).join().unwrap()
@@ -136,18 +141,18 @@ fn locks_of_other_names_do_not_wait() {
 }
 
 #[test]
-fn clones_are_one_queue() {
-    let (locks, name) = (generous(2), lock_name("clones"));
+fn clones_share_one_queue() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("clones"));
     let clone = locks.clone();
-    let (first, _) = in_line(&locks, &name, 3, |_| (clone.waiting(&name), clone.total_waiting()), |_, _| ());
+    let (first, _) = run_queued(&locks, &name, 3, |_| (clone.waiting(&name), clone.total_waiting()), |_, _| ());
     assert_eq!(first.unwrap(), (3, 3));
     assert_eq!((clone.waiting(&name), clone.total_waiting()), (0, 0));
     assert_eq!(format!("{clone:?}"), "NamedLockPool { waiting: 0, .. }");
 }
 
 #[test]
-fn a_section_over_several_locks_excludes_those_over_one_of_them() {
-    let (locks, a, b) = (generous(4), lock_name("several_a"), lock_name("several_b"));
+fn a_section_over_several_locks_excludes_sections_over_one_of_those_locks() {
+    let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("several_a"), lock_name("several_b"));
     let both = NamedLock::all_of([&b, &a]).unwrap().timeout(SOON);
     let inside = AtomicU32::new(0);
     let section = |_: &mut Conn| {
@@ -168,7 +173,7 @@ fn a_section_over_several_locks_excludes_those_over_one_of_them() {
 
 #[test]
 fn trying_returns_none_if_a_thread_or_a_session_holds_the_lock() {
-    let (locks, name) = (generous(2), lock_name("try"));
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("try"));
     let try_it = || locks.try_with_named_lock(&name, |_| Outcome::Ok("in")).unwrap();
     assert_eq!(try_it(), Some("in"));
     let outcome: Outcome<_> =

@@ -13,12 +13,12 @@ use log::Level;
 
 use testkit::{backend::DbConnection, logged::logged, world::*};
 
-use crate::line::*;
+use crate::fixture::*;
 
 const SIZE: u32 = 4;
 
 /// All of its connections are idle, and are not looked at when they are checked out.
-fn idle_connections() -> (Locks, Vec<u64>) {
+fn pool_of_idle_connections() -> (Locks, Vec<u64>) {
     let builder = Pool::builder().max_size(SIZE).test_on_check_out(false).connection_timeout(SOON);
     let pool = builder.build(Manager::new(server().url())).unwrap();
     let mut conns: Vec<_> = (0..SIZE).map(|_| pool.get().unwrap()).collect();
@@ -29,7 +29,7 @@ fn idle_connections() -> (Locks, Vec<u64>) {
 
 #[test]
 fn connections_whose_sessions_were_killed_are_replaced() {
-    let (locks, ids) = idle_connections();
+    let (locks, ids) = pool_of_idle_connections();
     let name = lock_name("stale");
     ids.iter().for_each(|&id| kill(id));
     wait_until("the killed sessions to be gone", || ids.iter().all(|&id| !is_alive(id)));
@@ -42,7 +42,7 @@ fn connections_whose_sessions_were_killed_are_replaced() {
 
 #[test]
 fn connections_that_were_idle_for_too_long_are_replaced() {
-    let (locks, _) = idle_connections();
+    let (locks, _) = pool_of_idle_connections();
     let name = lock_name("idle");
     let mut conns: Vec<_> = (0..SIZE).map(|_| locks.pool().get().unwrap()).collect();
     let ids: Vec<_> = conns
@@ -61,7 +61,7 @@ fn connections_that_were_idle_for_too_long_are_replaced() {
 
 /// The replacing takes no longer than the timeout, and says what is wrong.
 #[test]
-fn if_no_connection_can_be_opened_the_timeout_holds() {
+fn if_no_connection_can_be_opened_the_section_fails_at_its_own_timeout() {
     let server = test_server::Server::start(server().product()).unwrap();
     let builder = Pool::builder().max_size(2).test_on_check_out(false).connection_timeout(SOON);
     let locks = NamedLockPool::new(builder.build(Manager::new(server.url())).unwrap());
@@ -80,9 +80,9 @@ fn if_no_connection_can_be_opened_the_timeout_holds() {
 }
 
 #[derive(Debug)]
-struct KillsEach;
+struct KillsEachSession;
 
-impl CustomizeConnection<DbConnection, diesel::r2d2::Error> for KillsEach {
+impl CustomizeConnection<DbConnection, diesel::r2d2::Error> for KillsEachSession {
     fn on_acquire(&self, conn: &mut DbConnection) -> Result<(), diesel::r2d2::Error> {
         let own = id(conn);
         kill(own);
@@ -92,8 +92,9 @@ impl CustomizeConnection<DbConnection, diesel::r2d2::Error> for KillsEach {
 }
 
 #[test]
-fn if_every_connection_is_dead_one_more_is_tried_than_the_pool_holds_and_each_is_logged() {
-    let builder = Pool::builder().max_size(2).test_on_check_out(false).connection_customizer(Box::new(KillsEach));
+fn if_every_connection_is_dead_a_section_tries_the_pool_size_plus_one_and_logs_each() {
+    let builder =
+        Pool::builder().max_size(2).test_on_check_out(false).connection_customizer(Box::new(KillsEachSession));
     let locks = NamedLockPool::new(builder.connection_timeout(PATIENCE).build_unchecked(Manager::new(server().url())));
     let entries = logged(|| {
         let outcome = locks.with_named_lock(lock_name("all_dead"), PATIENCE, |_| Outcome::Ok(()));
@@ -113,24 +114,24 @@ fn a_session_that_is_killed_while_it_waits_is_replaced() {
     let locks = NamedLockPool::new(builder.build(Manager::new(server().url())).unwrap());
     let lock = NamedLock::new(&name).unwrap().timeout(PATIENCE);
     let elsewhere = hold_elsewhere(name.as_str());
-    let in_wait = || {
+    let waiting_session = || {
         let condition = format!("STATE = 'User lock' AND DB = '{database}'");
         let query = format!("SELECT CAST(MAX(ID) AS SIGNED) AS number FROM {} WHERE {condition}", process_list());
         number(&mut connect(), &query)
     };
     thread::scope(|scope| {
         let threads: Vec<_> = (0..3).map(|_| scope.spawn(|| locks.section(&lock, |_| ()))).collect();
-        wait_until_in_line(&locks, &name, 2);
-        let in_line = Instant::now();
-        let waiting = wait_for_some("the session to wait", in_wait);
+        wait_until_queued(&locks, &name, 2);
+        let queued_at = Instant::now();
+        let waiting = wait_for_some("the session to wait", waiting_session);
         kill(waiting as u64);
-        wait_until("another session to wait in its place", || in_wait().is_some_and(|id| id != waiting));
-        let in_vain = in_line.elapsed();
+        wait_until("another session to wait in its place", || waiting_session().is_some_and(|id| id != waiting));
+        let min_wait = queued_at.elapsed();
         drop(elsewhere);
         for thread in threads {
             let section = thread.join().unwrap().unwrap();
             assert!(section.error.is_none(), "{:?}", section.error);
-            assert!(section.waited >= in_vain, "{:?} of {in_vain:?}", section.waited);
+            assert!(section.waited >= min_wait, "{:?} of {min_wait:?}", section.waited);
         }
     });
     assert_free(name.as_str());

@@ -10,11 +10,11 @@ use diesel_named_lock::{NamedLock, NamedLockError, pool::NamedLockPool};
 
 use testkit::world::*;
 
-use crate::line::*;
+use crate::fixture::*;
 
 const SHORT: Duration = Duration::from_millis(100);
 
-struct Spent {
+struct TimeoutDetails {
     waited: Duration,
     in_queue: Duration,
     in_checkout: Duration,
@@ -23,14 +23,14 @@ struct Spent {
 }
 
 #[track_caller]
-fn spent(outcome: Outcome<()>) -> Spent {
+fn timeout_details(outcome: Outcome<()>) -> TimeoutDetails {
     match outcome {
         Err(error) => {
             let message = error.to_string();
             match error {
                 NamedLockError::Timeout { waited, in_queue, in_checkout, holder, .. } => {
                     let holder = holder.map(|holder| holder.connection_id.get());
-                    Spent { waited, in_queue, in_checkout, holder, message }
+                    TimeoutDetails { waited, in_queue, in_checkout, holder, message }
                 }
                 other => panic!("{other:?}"),
             }
@@ -39,26 +39,26 @@ fn spent(outcome: Outcome<()>) -> Spent {
     }
 }
 
-fn waits_in_vain(locks: &Locks, name: impl AsRef<str>) -> Outcome<()> {
-    waits_in_vain_for(SHORT, locks, name)
+fn time_out(locks: &Locks, name: impl AsRef<str>) -> Outcome<()> {
+    time_out_after(SHORT, locks, name)
 }
 
-fn waits_in_vain_for(timeout: Duration, locks: &Locks, name: impl AsRef<str>) -> Outcome<()> {
+fn time_out_after(timeout: Duration, locks: &Locks, name: impl AsRef<str>) -> Outcome<()> {
     locks.with_named_lock(name.as_ref(), timeout, |_| unreachable!("it is not free"))
 }
 
 #[test]
-fn time_behind_other_threads_is_told_with_the_holder_and_needs_no_connection() {
-    let (locks, name) = (generous(1), lock_name("in_queue"));
+fn a_timeout_in_the_queue_reports_the_time_and_the_holder_without_a_checkout() {
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("in_queue"));
     let outcome = locks.with_named_lock(&name, SOON, |conn| {
-        let waits = || waits_in_vain(&locks, &name);
+        let waits = || time_out(&locks, &name);
         Outcome::Ok((id(conn), thread::scope(|scope| scope.spawn(waits).join().unwrap())))
     });
     let (own, outcome) = outcome.unwrap();
-    let spent = spent(outcome);
-    assert!(spent.waited >= SHORT && spent.in_queue >= SHORT, "{:?} of {:?}", spent.in_queue, spent.waited);
-    assert_eq!((spent.in_checkout, spent.holder), (Duration::ZERO, Some(own)));
-    let message = &spent.message;
+    let details = timeout_details(outcome);
+    assert!(details.waited >= SHORT && details.in_queue >= SHORT, "{:?} of {:?}", details.in_queue, details.waited);
+    assert_eq!((details.in_checkout, details.holder), (Duration::ZERO, Some(own)));
+    let message = &details.message;
     assert!(
         message.contains("s behind other threads of this process), held by connection "),
         "the rest is left out: {message}"
@@ -66,12 +66,12 @@ fn time_behind_other_threads_is_told_with_the_holder_and_needs_no_connection() {
 }
 
 #[test]
-fn a_pool_without_a_free_connection_is_reported_as_that() {
+fn a_section_on_an_exhausted_pool_fails_for_lack_of_a_connection() {
     // Most of it is for the checkout, on a busy machine, too.
     const TIMEOUT: Duration = Duration::from_secs(3);
-    let (locks, name) = (generous(1), lock_name("in_checkout"));
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("in_checkout"));
     let _all = locks.pool().get().unwrap();
-    match waits_in_vain_for(TIMEOUT, &locks, &name) {
+    match time_out_after(TIMEOUT, &locks, &name) {
         Err(error @ NamedLockError::NoConnection { waited, in_queue, .. }) => {
             assert!(waited >= TIMEOUT && in_queue < TIMEOUT / 2, "{in_queue:?} of {waited:?}");
             assert!(error.is_transient() && !error.is_timeout());
@@ -87,12 +87,12 @@ fn a_pool_without_a_free_connection_is_reported_as_that() {
 fn time_on_the_server_is_reported_with_the_holder() {
     let (locks, name) = (NamedLockPool::new(pool_without_ping(1)), lock_name("on_server"));
     let elsewhere = hold_elsewhere(name.as_str());
-    let spent = spent(waits_in_vain(&locks, &name));
+    let details = timeout_details(time_out(&locks, &name));
     // The rest; how much the checkout takes depends on the machine.
-    let on_server = spent.waited - spent.in_queue - spent.in_checkout;
-    assert!(spent.waited >= SHORT && on_server > Duration::ZERO, "{on_server:?} of {:?}", spent.waited);
-    assert!(spent.in_checkout > Duration::ZERO);
-    assert_eq!(spent.holder, Some(elsewhere.id));
+    let on_server = details.waited - details.in_queue - details.in_checkout;
+    assert!(details.waited >= SHORT && on_server > Duration::ZERO, "{on_server:?} of {:?}", details.waited);
+    assert!(details.in_checkout > Duration::ZERO);
+    assert_eq!(details.holder, Some(elsewhere.id));
 }
 
 #[test]
@@ -102,11 +102,11 @@ fn a_timeout_in_the_queue_does_not_name_a_former_holder() {
     let mut guard = locks.acquire(&lock).unwrap();
     thread::scope(|scope| {
         let next = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
-        wait_until_in_line(&locks, &name, 1);
+        wait_until_queued(&locks, &name, 1);
         release_lock(&mut *guard, name.as_str());
         let elsewhere = hold_elsewhere(name.as_str());
         drop(guard);
-        assert_eq!(spent(waits_in_vain(&locks, &name)).holder, None);
+        assert_eq!(timeout_details(time_out(&locks, &name)).holder, None);
         drop(elsewhere);
         next.join().unwrap().unwrap();
     });
@@ -114,7 +114,7 @@ fn a_timeout_in_the_queue_does_not_name_a_former_holder() {
 
 /// Time that was spent in the queue is not there for the server any more.
 #[test]
-fn the_timeout_is_one_for_all() {
+fn the_queue_and_the_server_share_one_timeout() {
     let (locks, name) = (NamedLockPool::new(pool_without_ping(2)), lock_name("one_timeout"));
     // Long enough that a busy machine does not take as long for what comes after the queue.
     const TIMEOUT: Duration = Duration::from_secs(12);
@@ -122,33 +122,33 @@ fn the_timeout_is_one_for_all() {
     let (outcome, after_queue) = thread::scope(|scope| {
         let section = locks.section(&NamedLock::new(&name).unwrap(), |conn| {
             let waiter = scope.spawn(|| locks.with_named_lock(&name, TIMEOUT, |_| unreachable!("never free")));
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             thread::sleep(IN_QUEUE);
             // Held elsewhere before the waiter's turn comes.
             release_lock(conn, name.as_str());
             (hold_elsewhere(name.as_str()), waiter, Instant::now())
         });
-        let (elsewhere, waiter, in_turn) = section.unwrap().value;
+        let (elsewhere, waiter, turn_began) = section.unwrap().value;
         let outcome = waiter.join().unwrap();
         drop(elsewhere);
-        (outcome, in_turn.elapsed())
+        (outcome, turn_began.elapsed())
     });
-    let spent = spent(outcome);
-    assert!(spent.in_queue >= IN_QUEUE && spent.waited >= TIMEOUT, "{:?}", spent.waited);
+    let details = timeout_details(outcome);
+    assert!(details.in_queue >= IN_QUEUE && details.waited >= TIMEOUT, "{:?}", details.waited);
     assert!(after_queue < TIMEOUT, "{after_queue:?}: the server had a timeout of its own");
 }
 
 #[test]
-fn those_that_gave_up_do_not_hold_up_the_others() {
-    let (locks, name) = (generous(2), lock_name("gave_up"));
-    let (first, others) = in_line(
+fn threads_that_time_out_do_not_block_the_queue() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("gave_up"));
+    let (first, others) = run_queued(
         &locks,
         &name,
         3,
         |_| {
-            let give_up = || (0..4).all(|_| waits_in_vain(&locks, &name).is_err());
+            let time_out_repeatedly = || (0..4).all(|_| time_out(&locks, &name).is_err());
             thread::scope(|scope| {
-                let threads: Vec<_> = (0..4).map(|_| scope.spawn(give_up)).collect();
+                let threads: Vec<_> = (0..4).map(|_| scope.spawn(time_out_repeatedly)).collect();
                 threads.into_iter().all(|thread| thread.join().unwrap())
             })
         },
@@ -160,7 +160,7 @@ fn those_that_gave_up_do_not_hold_up_the_others() {
 }
 
 #[test]
-fn not_waiting_for_the_lock_waits_for_a_connection_as_long_as_the_pool_does() {
+fn a_no_wait_section_still_waits_for_a_connection_until_the_timeout_of_the_pool() {
     let pool = |timeout| {
         let builder = diesel::r2d2::Pool::builder().max_size(1).connection_timeout(timeout);
         NamedLockPool::new(builder.build_unchecked(Manager::new(server().url())))
@@ -185,23 +185,23 @@ fn not_waiting_for_the_lock_waits_for_a_connection_as_long_as_the_pool_does() {
 }
 
 #[test]
-fn waiting_for_ever_ends_with_the_lock() {
-    let (locks, name) = (generous(2), lock_name("for_ever"));
+fn wait_forever_acquires_the_lock_once_it_is_free() {
+    let (locks, name) = (with_unlimited_hand_offs(2), lock_name("for_ever"));
     let lock = NamedLock::new(&name).unwrap().wait_forever();
     let elsewhere = hold_elsewhere(name.as_str());
     thread::scope(|scope| {
         let one = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
-        wait_until("a thread to wait on the server", || in_use(&locks) == 1);
+        wait_until("a thread to wait on the server", || connections_in_use(&locks) == 1);
         let other = scope.spawn(|| locks.run(&lock, |_| Outcome::Ok(())));
-        wait_until_in_line(&locks, &name, 1);
+        wait_until_queued(&locks, &name, 1);
         drop(elsewhere);
         assert!(one.join().unwrap().is_ok() && other.join().unwrap().is_ok());
     });
 }
 
 #[test]
-fn a_name_that_is_not_valid_is_refused_before_anything_else() {
-    let locks = generous(1);
+fn an_invalid_name_is_refused_before_the_checkout() {
+    let locks = with_unlimited_hand_offs(1);
     let _all = locks.pool().get().unwrap();
     let outcome: Outcome<()> = locks.with_named_lock("", SOON, |_| unreachable!("no name"));
     assert!(matches!(outcome, Err(NamedLockError::InvalidName(_))), "{outcome:?}");

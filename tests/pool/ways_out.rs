@@ -17,16 +17,19 @@ use diesel_named_lock::{LockName, NamedLockError, pool::NamedLockPool};
 
 use testkit::world::*;
 
-use crate::line::*;
+use crate::fixture::*;
 
 /// Runs `first` with a thread in line behind it. What came of it, and whether the next one got the same session.
-fn then_the_next<T: Send>(what: &str, first: impl FnOnce(&mut Conn, &LockName) -> T + Send) -> (Outcome<T>, bool) {
-    let (locks, name, session) = (generous(1), lock_name(what), AtomicU64::new(0));
+fn run_before_a_waiter<T: Send>(
+    what: &str,
+    first: impl FnOnce(&mut Conn, &LockName) -> T + Send,
+) -> (Outcome<T>, bool) {
+    let (locks, name, session) = (with_unlimited_hand_offs(1), lock_name(what), AtomicU64::new(0));
     let first = |conn: &mut Conn| {
         session.store(id(conn), Ordering::Relaxed);
         first(conn, &name)
     };
-    let (outcome, mut others) = in_line(&locks, &name, 1, first, |conn, _| {
+    let (outcome, mut others) = run_queued(&locks, &name, 1, first, |conn, _| {
         assert_eq!(holder(name.as_str()), Some(id(conn)), "the next one holds the lock on its own connection");
         conn.transaction(|conn| sql_query("SELECT 1").execute(conn)).expect("a working connection");
         id(conn)
@@ -37,8 +40,8 @@ fn then_the_next<T: Send>(what: &str, first: impl FnOnce(&mut Conn, &LockName) -
 }
 
 #[test]
-fn after_a_session_that_was_killed_the_next_one_starts_afresh() {
-    let (outcome, same_session) = then_the_next("killed", |conn, _| {
+fn after_a_killed_session_the_next_thread_gets_another_session() {
+    let (outcome, same_session) = run_before_a_waiter("killed", |conn, _| {
         let own = id(conn);
         kill(own);
         wait_until("the killed session to be gone", || !is_alive(own));
@@ -48,8 +51,8 @@ fn after_a_session_that_was_killed_the_next_one_starts_afresh() {
 }
 
 #[test]
-fn after_a_release_by_hand_the_next_one_acquires_again() {
-    let (outcome, _) = then_the_next("by_hand", |conn, name| {
+fn after_a_release_with_raw_sql_the_next_thread_acquires_the_lock_again() {
+    let (outcome, _) = run_before_a_waiter("by_hand", |conn, name| {
         assert_eq!(release_lock(conn, name.as_str()), Some(1));
     });
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
@@ -57,8 +60,8 @@ fn after_a_release_by_hand_the_next_one_acquires_again() {
 
 /// Handed on with a count of 2, it is free only if the last section releases it twice.
 #[test]
-fn a_lock_that_was_taken_once_more_by_hand_is_free_at_the_end() {
-    let (outcome, same_session) = then_the_next("twice", |conn, name| {
+fn a_lock_acquired_again_with_raw_sql_is_handed_off_and_free_at_the_end() {
+    let (outcome, same_session) = run_before_a_waiter("twice", |conn, name| {
         assert_eq!(get_lock(conn, name.as_str(), 0), Some(1));
     });
     assert!(outcome.is_ok(), "{outcome:?}");
@@ -66,10 +69,10 @@ fn a_lock_that_was_taken_once_more_by_hand_is_free_at_the_end() {
 }
 
 #[test]
-fn a_transaction_left_open_is_rolled_back_before_the_next_one() {
+fn a_transaction_left_open_is_rolled_back_before_the_next_section() {
     let table = fresh("left_open");
     sql_query(format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).execute(&mut connect()).unwrap();
-    let (outcome, _) = then_the_next("left_open", |conn, _| {
+    let (outcome, _) = run_before_a_waiter("left_open", |conn, _| {
         begin(conn).unwrap();
         sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(conn).unwrap();
     });
@@ -79,21 +82,21 @@ fn a_transaction_left_open_is_rolled_back_before_the_next_one() {
 }
 
 #[test]
-fn after_a_connection_that_was_swapped_the_next_one_starts_afresh() {
-    let (outcome, same_session) = then_the_next("swapped", |conn, _| **conn = connect());
+fn after_a_swapped_connection_the_next_thread_gets_another_session() {
+    let (outcome, same_session) = run_before_a_waiter("swapped", |conn, _| **conn = connect());
     assert!(matches!(outcome, Err(NamedLockError::ConnectionSwapped { .. })), "{outcome:?}");
     assert!(!same_session);
 }
 
 /// Runs `first` with a thread in line behind it. The section panics, in it or after it; the next one is served.
-fn panics_and_then_the_next(what: &str, first: impl FnOnce(&mut Conn) + Send) {
-    let (locks, name) = (generous(1), lock_name(what));
+fn panic_before_a_waiter(what: &str, first: impl FnOnce(&mut Conn) + Send) {
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name(what));
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let panics = || {
             locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
                 entered.send(()).unwrap();
-                wait_until_in_line(&locks, &name, 1);
+                wait_until_queued(&locks, &name, 1);
                 first(conn);
                 Ok(())
             })
@@ -109,13 +112,13 @@ fn panics_and_then_the_next(what: &str, first: impl FnOnce(&mut Conn) + Send) {
 }
 
 #[test]
-fn after_a_panic_in_the_work_the_next_one_is_served() {
-    panics_and_then_the_next("panic", |_| panic_on_purpose());
+fn after_a_panic_in_the_closure_the_next_thread_gets_the_lock() {
+    panic_before_a_waiter("panic", |_| panic_on_purpose());
 }
 
 #[test]
-fn what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_pool() {
-    let (locks, name, table) = (generous(1), lock_name("raw_panic"), fresh("raw_panic"));
+fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_pool() {
+    let (locks, name, table) = (with_unlimited_hand_offs(1), lock_name("raw_panic"), fresh("raw_panic"));
     connect().batch_execute(&format!("CREATE TABLE {table} (a INT) ENGINE = InnoDB")).unwrap();
     let section = || {
         locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
@@ -132,9 +135,9 @@ fn what_raw_sql_began_before_a_panic_is_not_committed_by_the_next_user_of_the_po
 
 /// One of Diesel's (`Instrumentation`), which the query whether the lock is still held calls, too.
 #[test]
-fn after_a_hook_that_panics_at_the_hand_off_the_next_one_is_served() {
+fn after_a_hook_panics_during_the_hand_off_the_next_thread_gets_the_lock() {
     for persistent in [false, true] {
-        panics_and_then_the_next("hook", |conn| {
+        panic_before_a_waiter("hook", |conn| {
             let mut armed = true;
             conn.set_instrumentation(move |event: InstrumentationEvent<'_>| {
                 if armed && matches!(event, InstrumentationEvent::FinishQuery { .. }) {
@@ -148,14 +151,14 @@ fn after_a_hook_that_panics_at_the_hand_off_the_next_one_is_served() {
 
 /// While a panic unwinds, what is left of a section must not be taken for one that panics.
 #[test]
-fn a_section_in_a_destructor_during_a_panic_hands_its_lock_on_held() {
-    let (locks, name) = (generous(1), lock_name("destructor"));
+fn after_a_section_in_a_destructor_during_a_panic_the_next_thread_holds_the_lock() {
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("destructor"));
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let section = || {
             locks.with_named_lock(&name, SOON, |_| {
                 entered.send(()).unwrap();
-                wait_until_in_line(&locks, &name, 1);
+                wait_until_queued(&locks, &name, 1);
                 Outcome::Ok(())
             })
         };
@@ -176,13 +179,13 @@ fn a_section_in_a_destructor_during_a_panic_hands_its_lock_on_held() {
 }
 
 #[test]
-fn an_error_of_the_work_comes_back_and_the_lock_is_handed_on() {
-    let (locks, name) = (generous(1), lock_name("work_error"));
+fn an_error_of_the_closure_is_returned_and_the_lock_is_handed_off() {
+    let (locks, name) = (with_unlimited_hand_offs(1), lock_name("work_error"));
     let (entered, has_entered) = mpsc::channel();
     let fails = || {
         locks.with_named_lock(&name, SOON, |conn| -> Outcome<()> {
             entered.send(id(conn)).unwrap();
-            wait_until_in_line(&locks, &name, 1);
+            wait_until_queued(&locks, &name, 1);
             sql_query("SELECT nonsense").execute(conn)?;
             Ok(())
         })
@@ -199,7 +202,7 @@ fn an_error_of_the_work_comes_back_and_the_lock_is_handed_on() {
 }
 
 #[test]
-fn what_a_transaction_wrote_is_committed_when_the_next_one_begins() {
+fn a_transaction_is_committed_before_the_next_section_begins() {
     let table = fresh("committed");
     sql_query(format!("CREATE TABLE {table} (n INT) ENGINE=InnoDB")).execute(&mut connect()).unwrap();
     let (locks, name) = (NamedLockPool::new(pool(4)), lock_name("committed"));

@@ -31,7 +31,7 @@ impl Lock {
 
 /// Where a section is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum Phase {
     Acquire,
     Closure,
     Release,
@@ -40,31 +40,31 @@ pub enum Moment {
 /// Where a section over a lock is. No second one may be in its closure.
 pub struct Progress<'a> {
     lock: &'a Lock,
-    moment: Mutex<Moment>,
+    phase: Mutex<Phase>,
 }
 
 impl<'a> Progress<'a> {
     pub fn new(lock: &'a Lock) -> Self {
-        Self { lock, moment: Mutex::new(Moment::Acquire) }
+        Self { lock, phase: Mutex::new(Phase::Acquire) }
     }
 
-    pub fn moment(&self) -> Moment {
-        *self.moment.lock().unwrap()
+    pub fn phase(&self) -> Phase {
+        *self.phase.lock().unwrap()
     }
 
     pub fn enter(&self) {
         assert!(!self.lock.has_holder.swap(true, SeqCst), "a second holder of {}", self.lock.name);
-        *self.moment.lock().unwrap() = Moment::Closure;
+        *self.phase.lock().unwrap() = Phase::Closure;
     }
 
     pub fn leave(&self) {
         self.lock.has_holder.store(false, SeqCst);
-        *self.moment.lock().unwrap() = Moment::Release;
+        *self.phase.lock().unwrap() = Phase::Release;
     }
 
     /// As soon as anything in the closure is dropped, the session may be gone.
-    pub fn is_about_to_be_dropped(&self) {
-        if self.moment() == Moment::Closure {
+    pub fn before_drop(&self) {
+        if self.phase() == Phase::Closure {
             self.lock.has_holder.store(false, SeqCst);
         }
     }

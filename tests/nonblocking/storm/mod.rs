@@ -1,6 +1,6 @@
 //! Sections that are dropped at random moments, and at each of their awaits in order.
 
-pub mod cut;
+pub mod drop_point;
 mod lock;
 mod observer;
 mod section;
@@ -28,12 +28,12 @@ use tokio::{
 };
 
 use self::{
-    cut::Cut,
+    drop_point::DropPoint,
     lock::Lock,
     observer::{Dropped, Observer},
-    section::{Ended, Section, assert_unharmed, random_timeout},
+    section::{Ended, Section, assert_ok_or_timeout, random_timeout},
     source::{Plain, Source},
-    work::{Work, assert_responses},
+    work::{Work, assert_in_sync},
 };
 
 const TASKS: usize = 6;
@@ -45,7 +45,7 @@ fn drops_wanted() -> usize {
     env::var("STORM_DROPS").map_or(400, |drops| drops.parse().expect("a number of drops"))
 }
 
-fn least_at_each_moment() -> usize {
+fn min_drops_per_phase() -> usize {
     drops_wanted() / 50
 }
 
@@ -67,34 +67,34 @@ impl<S: Source> Storm<S> {
     fn is_over(&self) -> bool {
         let (drops, wanted) = (self.drops(), drops_wanted() / 2);
         let all: usize = drops.iter().sum();
-        all >= 10 * wanted || all >= wanted && drops.iter().all(|count| *count > least_at_each_moment())
+        all >= 10 * wanted || all >= wanted && drops.iter().all(|count| *count > min_drops_per_phase())
     }
 
     /// A checkout that responds as it should, and its session.
     async fn check_out(&self) -> (S::Conn, i64) {
         let mut conn = timeout(PATIENCE, self.source.get()).await.expect("a connection: a slot of the pool is lost");
-        assert_responses(&mut conn).await;
+        assert_in_sync(&mut conn).await;
         let session = id(&mut conn).await as i64;
         assert!(!self.dropped.contains(session), "the connection of a dropped section was handed out again");
         (conn, session)
     }
 
-    async fn take_part(self: Arc<Self>, own: Arc<Lock>) {
+    async fn run_task(self: Arc<Self>, own: Arc<Lock>) {
         while !self.is_over() {
             let (mut conn, session) = self.check_out().await;
             for _ in 0..fastrand::usize(1..10) {
                 let lock = self.shared.get(fastrand::usize(..4)).unwrap_or(&own);
                 let work = Work::ALL[fastrand::usize(..Work::ALL.len())];
                 let section = Section { lock, timeout: random_timeout(), work, is_owned: self.is_owned };
-                match section.run(conn, Cut::random(30)).await {
-                    Ended::ByItself(back, outcome) => {
-                        assert_unharmed(&outcome);
+                match section.run(conn, DropPoint::random(30)).await {
+                    Ended::Completed(back, outcome) => {
+                        assert_ok_or_timeout(&outcome);
                         conn = back;
                     }
-                    Ended::Dropped(left, moment) => {
-                        self.dropped.note(session);
-                        self.drops[moment as usize].fetch_add(1, SeqCst);
-                        if left.is_some() {
+                    Ended::Dropped(kept_conn, phase) => {
+                        self.dropped.record(session);
+                        self.drops[phase as usize].fetch_add(1, SeqCst);
+                        if kept_conn.is_some() {
                             // The caller may have something else to do first.
                             sleep(Duration::from_millis(fastrand::u64(..4))).await;
                         }
@@ -105,7 +105,7 @@ impl<S: Source> Storm<S> {
         }
     }
 
-    async fn rage(self: Arc<Self>) -> Duration {
+    async fn run_all_tasks(self: Arc<Self>) -> Duration {
         let mut own = Vec::new();
         for _ in 0..TASKS {
             own.push(Arc::new(Lock::new().await));
@@ -113,7 +113,7 @@ impl<S: Source> Storm<S> {
         let locks = own.iter().map(|lock| &**lock).chain(&self.shared);
         let names = locks.flat_map(|lock| [lock.name.clone(), lock.inner.clone()]).collect();
         let observer = Observer::start(names, self.dropped.clone());
-        let tasks: Vec<_> = own.into_iter().map(|own| tokio::spawn(self.clone().take_part(own))).collect();
+        let tasks: Vec<_> = own.into_iter().map(|own| tokio::spawn(self.clone().run_task(own))).collect();
         for task in tasks {
             task.await.unwrap();
         }
@@ -132,42 +132,42 @@ fn storm<S: Source>(is_owned: bool, open: impl AsyncFn() -> S) {
             let (source, shared) = (open().await, [Lock::new().await, Lock::new().await]);
             let drops = array::from_fn(|_| AtomicUsize::new(0));
             let storm = Arc::new(Storm { source, is_owned, shared, dropped: Arc::default(), drops });
-            let longest = storm.clone().rage().await;
+            let longest = storm.clone().run_all_tasks().await;
             let drops = storm.drops();
             let kind = thread::current().name().unwrap_or_default().to_owned();
             println!("{kind}: dropped in acquire, closure, release {drops:?}, every lock free after {longest:?}");
-            assert!(drops.iter().all(|count| *count > least_at_each_moment()), "{drops:?}");
+            assert!(drops.iter().all(|count| *count > min_drops_per_phase()), "{drops:?}");
         });
     }
 }
 
 #[test]
-fn storm_on_plain_connections_that_are_borrowed() {
+fn random_drops_leak_nothing_on_borrowed_plain_connections() {
     storm(false, async || Plain);
 }
 
 #[test]
-fn storm_on_plain_connections_that_are_owned() {
+fn random_drops_leak_nothing_on_owned_plain_connections() {
     storm(true, async || Plain);
 }
 
 #[test]
-fn storm_on_bb8_borrowed() {
+fn random_drops_leak_nothing_on_borrowed_bb8_connections() {
     storm(false, async || bb8_of(CONNECTIONS as u32).await);
 }
 
 #[test]
-fn storm_on_bb8_owned() {
+fn random_drops_leak_nothing_on_owned_bb8_connections() {
     storm(true, async || bb8_of(CONNECTIONS as u32).await);
 }
 
 #[test]
-fn storm_on_deadpool_borrowed() {
+fn random_drops_leak_nothing_on_borrowed_deadpool_connections() {
     storm(false, async || deadpool_of(CONNECTIONS));
 }
 
 #[test]
-fn storm_on_deadpool_owned() {
+fn random_drops_leak_nothing_on_owned_deadpool_connections() {
     storm(true, async || deadpool_of(CONNECTIONS));
 }
 
@@ -177,24 +177,24 @@ async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
     let mut counts = [0; 3];
     for work in Work::ALL {
         let section = Section { lock: &lock, timeout: SOON, work, is_owned };
-        for cut in [Cut::Polls, Cut::Unread] {
+        for drop_point in [DropPoint::Polls, DropPoint::Unread] {
             for polls in 1.. {
                 let mut conn = timeout(PATIENCE, source.get()).await.expect("a connection: a slot of the pool is lost");
-                assert_responses(&mut conn).await;
-                let left = match section.run(conn, cut(polls)).await {
-                    Ended::Dropped(left, moment) => {
-                        counts[moment as usize] += 1;
+                assert_in_sync(&mut conn).await;
+                let kept_conn = match section.run(conn, drop_point(polls)).await {
+                    Ended::Dropped(kept_conn, phase) => {
+                        counts[phase as usize] += 1;
                         // The session ends although the caller keeps the connection.
-                        left
+                        kept_conn
                     }
-                    Ended::ByItself(_, outcome) => {
+                    Ended::Completed(_, outcome) => {
                         assert!(outcome.is_ok(), "{outcome:?}");
                         break;
                     }
                 };
                 let lock = lock.clone();
                 spawn_blocking(move || [&lock.name, &lock.inner].map(|name| assert_free_soon(name))).await.unwrap();
-                drop(left);
+                drop(kept_conn);
             }
         }
     }
@@ -202,19 +202,19 @@ async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
 }
 
 #[tokio::test]
-async fn at_every_await_on_plain_connections() {
+async fn a_drop_at_any_await_frees_the_locks_on_plain_connections() {
     drop_at_every_await(false, Plain).await;
     drop_at_every_await(true, Plain).await;
 }
 
 #[tokio::test]
-async fn at_every_await_on_bb8() {
+async fn a_drop_at_any_await_frees_the_locks_on_bb8() {
     drop_at_every_await(false, bb8_of(1).await).await;
     drop_at_every_await(true, bb8_of(1).await).await;
 }
 
 #[tokio::test]
-async fn at_every_await_on_deadpool() {
+async fn a_drop_at_any_await_frees_the_locks_on_deadpool() {
     drop_at_every_await(false, deadpool_of(1)).await;
     drop_at_every_await(true, deadpool_of(1)).await;
 }

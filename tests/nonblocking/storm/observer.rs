@@ -20,9 +20,9 @@ use testkit::world::{connect, number, process_list, wait_until};
 
 /// A session that waits looks once a second whether its connection is closed. So a second may pass, and a moment more
 /// until it has ended.
-const BOUND: Duration = Duration::from_secs(2);
+const MAX_HELD_AFTER_DROP: Duration = Duration::from_secs(2);
 /// As many looks as there are in that time; on a busy machine, the server takes longer for either.
-const LOOKS: u32 = 250;
+const MAX_SAMPLES: u32 = 250;
 
 #[derive(QueryableByName)]
 struct Holder {
@@ -37,7 +37,7 @@ struct Holder {
 pub struct Dropped(Mutex<HashMap<i64, Instant>>);
 
 impl Dropped {
-    pub fn note(&self, session: i64) {
+    pub fn record(&self, session: i64) {
         self.0.lock().unwrap().insert(session, Instant::now());
     }
 
@@ -58,53 +58,56 @@ impl Observer {
         let stop = Arc::new(AtomicBool::new(false));
         let thread = thread::spawn({
             let (stop, names, dropped) = (stop.clone(), names.clone(), dropped.clone());
-            move || look_on(&names, &dropped, &stop)
+            move || observe(&names, &dropped, &stop)
         });
         Self { stop, names, dropped, thread }
     }
 
     /// Waits until nothing is left of what was dropped. Returns for how long a lock was held at most after that.
     pub fn finish(self) -> Duration {
-        let (mut conn, holders) = (connect(), holders_of(&self.names));
+        let (mut conn, holders) = (connect(), holders_query(&self.names));
         wait_until("every lock to be free", || {
             sql_query(&holders).load::<Holder>(&mut conn).unwrap().iter().all(|held| held.session.is_none())
         });
-        let alive = self.dropped.count_of_sessions();
+        let alive = self.dropped.session_count_query();
         wait_until("the sessions to be gone", || number(&mut conn, &alive) == Some(0));
         self.stop.store(true, SeqCst);
         self.thread.join().expect("no lock is held for too long")
     }
 }
 
-fn look_on(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
-    let (mut conn, query) = (connect(), holders_of(names));
+fn observe(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
+    let (mut conn, query) = (connect(), holders_query(names));
     // Since when, and in how many looks.
     let mut seen: HashMap<(i64, i64), (Instant, u32)> = HashMap::new();
     let mut longest = Duration::ZERO;
-    let mut last_look = Instant::now();
+    let mut last_sampled_at = Instant::now();
     while !stop.load(SeqCst) {
-        let look = Instant::now();
+        let sampled_at = Instant::now();
         let holders = sql_query(&query).load::<Holder>(&mut conn).unwrap();
         let of_dropped = |Holder { lock, session }: Holder| {
             // One that was in line may get its lock later.
-            let since = dropped.0.lock().unwrap().get(&session?)?.max(&last_look).to_owned();
+            let since = dropped.0.lock().unwrap().get(&session?)?.max(&last_sampled_at).to_owned();
             let key = (lock, session?);
-            let (since, looks) = seen.get(&key).copied().unwrap_or((since, 0));
-            Some((key, (since, looks + 1)))
+            let (since, samples) = seen.get(&key).copied().unwrap_or((since, 0));
+            Some((key, (since, samples + 1)))
         };
         seen = holders.into_iter().filter_map(of_dropped).collect();
-        for ((lock, session), (since, looks)) in &seen {
-            let (held, name) = (look.saturating_duration_since(*since), &names[*lock as usize]);
-            assert!(held < BOUND || *looks < LOOKS, "{name} is held by {session}, {held:?} after its drop");
+        for ((lock, session), (since, samples)) in &seen {
+            let (held, name) = (sampled_at.saturating_duration_since(*since), &names[*lock as usize]);
+            assert!(
+                held < MAX_HELD_AFTER_DROP || *samples < MAX_SAMPLES,
+                "{name} is held by {session}, {held:?} after its drop"
+            );
             longest = longest.max(held);
         }
-        last_look = look;
+        last_sampled_at = sampled_at;
         thread::sleep(Duration::from_millis(2));
     }
     longest
 }
 
-fn holders_of(names: &[String]) -> String {
+fn holders_query(names: &[String]) -> String {
     let of = |(index, name): (usize, &String)| {
         format!("SELECT {index} AS `lock`, CAST(IS_USED_LOCK('{name}') AS SIGNED) AS session")
     };
@@ -113,7 +116,7 @@ fn holders_of(names: &[String]) -> String {
 }
 
 impl Dropped {
-    fn count_of_sessions(&self) -> String {
+    fn session_count_query(&self) -> String {
         let ids: Vec<_> = self.0.lock().unwrap().keys().map(i64::to_string).collect();
         format!("SELECT COUNT(*) AS number FROM {} WHERE ID IN ({})", process_list(), ids.join(", "))
     }

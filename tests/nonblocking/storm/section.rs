@@ -9,8 +9,8 @@ use diesel_named_lock::{
 use testkit::{backend::Db, world::SOON};
 
 use super::{
-    cut::Cut,
-    lock::{Lock, Moment, Progress},
+    drop_point::DropPoint,
+    lock::{Lock, Phase, Progress},
     work::Work,
 };
 
@@ -25,41 +25,41 @@ pub struct Section<'a> {
 
 /// What became of a section.
 pub enum Ended<C> {
-    ByItself(C, Result<(), NamedLockError>),
+    Completed(C, Result<(), NamedLockError>),
     /// The connection is left if it was borrowed.
-    Dropped(Option<C>, Moment),
+    Dropped(Option<C>, Phase),
 }
 
 impl Section<'_> {
-    pub async fn run<C: OwnedConnection<Db>>(self, mut conn: C, cut: Cut) -> Ended<C> {
+    pub async fn run<C: OwnedConnection<Db>>(self, mut conn: C, drop_point: DropPoint) -> Ended<C> {
         let progress = Progress::new(self.lock);
         let lock = NamedLock::new(&*self.lock.name).unwrap().timeout(self.timeout);
         if self.is_owned {
             let owned = async {
                 let mut guard = lock.acquire(conn).await?;
-                self.inside(&mut *guard, &progress).await.expect("the closure");
+                self.run_closure(&mut *guard, &progress).await.expect("the closure");
                 guard.release().await
             };
-            match cut.apply(owned, || progress.is_about_to_be_dropped()).await {
-                Some(Ok(conn)) => Ended::ByItself(conn, Ok(())),
-                Some(Err(GuardError { conn, error, .. })) => Ended::ByItself(conn, Err(error)),
-                None => Ended::Dropped(None, progress.moment()),
+            match drop_point.apply(owned, || progress.before_drop()).await {
+                Some(Ok(conn)) => Ended::Completed(conn, Ok(())),
+                Some(Err(GuardError { conn, error, .. })) => Ended::Completed(conn, Err(error)),
+                None => Ended::Dropped(None, progress.phase()),
             }
         } else {
-            let section = lock.run(&mut conn, async |conn| self.inside(conn, &progress).await);
-            match cut.apply(section, || progress.is_about_to_be_dropped()).await {
-                Some(outcome) => Ended::ByItself(conn, outcome),
+            let section = lock.run(&mut conn, async |conn| self.run_closure(conn, &progress).await);
+            match drop_point.apply(section, || progress.before_drop()).await {
+                Some(outcome) => Ended::Completed(conn, outcome),
                 None => {
                     // Nobody may take it for a healthy one, before it is back in its pool.
                     let again = lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await;
                     assert!(matches!(again, Err(NamedLockError::Broken { .. })), "{again:?}");
-                    Ended::Dropped(Some(conn), progress.moment())
+                    Ended::Dropped(Some(conn), progress.phase())
                 }
             }
         }
     }
 
-    async fn inside<C: NamedLockConnection<Db>>(
+    async fn run_closure<C: NamedLockConnection<Db>>(
         self,
         conn: &mut C,
         progress: &Progress<'_>,
@@ -72,7 +72,7 @@ impl Section<'_> {
 }
 
 /// Whether it ended as it does if nobody harms it.
-pub fn assert_unharmed(outcome: &Result<(), NamedLockError>) {
+pub fn assert_ok_or_timeout(outcome: &Result<(), NamedLockError>) {
     assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Timeout { .. })), "{outcome:?}");
 }
 

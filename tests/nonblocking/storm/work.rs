@@ -39,7 +39,7 @@ impl Work {
         match self {
             Self::Nothing => {}
             Self::Statements => {
-                ask(conn).await?;
+                check_response(conn).await?;
                 sql_query("DO SLEEP(0.002)").execute(conn).await?;
                 assert!(conn.still_holds(&*lock.name).await?);
             }
@@ -59,11 +59,11 @@ impl Work {
             }
             Self::Nested => {
                 let nested = NamedLock::new(&*lock.inner)?.timeout(SOON);
-                nested.run(conn, async |conn| ask(conn).await).await?;
+                nested.run(conn, async |conn| check_response(conn).await).await?;
             }
             Self::Reentrant => {
                 let reentrant = NamedLock::new(&*lock.name)?.reentrant();
-                reentrant.run(conn, async |conn| ask(conn).await).await?;
+                reentrant.run(conn, async |conn| check_response(conn).await).await?;
             }
         }
         Ok(())
@@ -71,12 +71,12 @@ impl Work {
 }
 
 /// The connection responds to the query that it was asked, and no other.
-pub async fn assert_responses<C: NamedLockConnection<Db>>(conn: &mut C) {
-    let asked = i64::from(fastrand::u32(..));
-    assert_eq!(number(conn, &format!("SELECT {asked} AS number")).await, asked, "the response to another query");
+pub async fn assert_in_sync<C: NamedLockConnection<Db>>(conn: &mut C) {
+    let expected = i64::from(fastrand::u32(..));
+    assert_eq!(number(conn, &format!("SELECT {expected} AS number")).await, expected, "the response to another query");
 }
 
-async fn ask<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
-    assert_responses(conn).await;
+async fn check_response<C: NamedLockConnection<Db>>(conn: &mut C) -> Result<(), NamedLockError> {
+    assert_in_sync(conn).await;
     Ok(())
 }

@@ -30,12 +30,12 @@ pub fn pool_without_ping(size: u32) -> Pool<Manager> {
 }
 
 /// Never out of hand-offs.
-pub fn generous(size: u32) -> Locks {
+pub fn with_unlimited_hand_offs(size: u32) -> Locks {
     NamedLockPool::builder(pool(size)).max_hand_offs(1000).max_hand_off_time(SOON * 10).build()
 }
 
 /// The same with group confirmation.
-pub fn grouped<M: ManageConnection>(pool: Pool<M>) -> NamedLockPool<M> {
+pub fn with_group_confirmation<M: ManageConnection>(pool: Pool<M>) -> NamedLockPool<M> {
     let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10);
     builder.group_confirmation().build()
 }
@@ -44,19 +44,19 @@ pub fn lock_name(what: &str) -> LockName {
     LockName::new(fresh(what)).expect("a valid name")
 }
 
-pub fn in_use(locks: &Locks) -> u32 {
+pub fn connections_in_use(locks: &Locks) -> u32 {
     let state = locks.pool().state();
     state.connections - state.idle_connections
 }
 
 #[track_caller]
-pub fn wait_until_in_line(locks: &Locks, name: &LockName, threads: usize) {
+pub fn wait_until_queued(locks: &Locks, name: &LockName, threads: usize) {
     wait_until(&format!("{threads} threads to be in line"), || locks.waiting(name) == threads);
 }
 
 /// The first thread runs `first` only when all others are in line behind it, each of which runs `other` with its
 /// number. They have the time that a long line takes on a busy machine.
-pub fn in_line<A: Send, B: Send>(
+pub fn run_queued<A: Send, B: Send>(
     locks: &Locks,
     name: &LockName,
     others: usize,
@@ -78,7 +78,7 @@ pub fn in_line<A: Send, B: Send>(
         let others: Vec<_> = (0..others)
             .map(|number| {
                 let thread = scope.spawn(move || locks.with_named_lock(name, PATIENCE, |conn| Ok(other(conn, number))));
-                wait_until_in_line(locks, name, number + 1);
+                wait_until_queued(locks, name, number + 1);
                 thread
             })
             .collect();
@@ -96,23 +96,23 @@ fn queries(conn: &mut Conn) -> i64 {
     session_status(conn, "Questions")
 }
 
-/// How many statements come between one thread's and those of the thread that is `apart` hand-offs behind it, on the
+/// How many statements come between one thread's and those of the thread that is `stride` hand-offs behind it, on the
 /// same session. The threads in between do nothing.
-pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, apart: usize) -> Vec<i64> {
+pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, stride: usize) -> Vec<i64> {
     warm_up(locks, name);
-    let look = |conn: &mut Conn| (id(conn), queries(conn));
-    let other = |conn: &mut Conn, number: usize| (number % apart == apart - 1).then(|| look(conn));
-    let (first, others) = in_line(locks, name, hand_offs, look, other);
-    let (session, mut asked) = first.unwrap();
-    let of_a_look = {
+    let sample = |conn: &mut Conn| (id(conn), queries(conn));
+    let other = |conn: &mut Conn, number: usize| (number % stride == stride - 1).then(|| sample(conn));
+    let (first, others) = run_queued(locks, name, hand_offs, sample, other);
+    let (session, mut previous) = first.unwrap();
+    let sampling_overhead = {
         let mut conn = locks.pool().get().unwrap();
-        let (before, after) = (look(&mut conn), look(&mut conn));
+        let (before, after) = (sample(&mut conn), sample(&mut conn));
         after.1 - before.1
     };
     let between = |(other_session, queries): (u64, i64)| {
         assert_eq!(other_session, session);
-        let between = queries - asked - of_a_look;
-        asked = queries;
+        let between = queries - previous - sampling_overhead;
+        previous = queries;
         between
     };
     let between = others.into_iter().filter_map(Result::unwrap).map(between).collect();
@@ -130,7 +130,7 @@ fn warm_up(locks: &Locks, name: &LockName) {
 
 /// For when all of them get their turn.
 #[track_caller]
-pub fn assert_served<A, B>((first, others): (Outcome<A>, Vec<Outcome<B>>)) {
+pub fn assert_all_ok<A, B>((first, others): (Outcome<A>, Vec<Outcome<B>>)) {
     for outcome in [first.map(drop)].into_iter().chain(others.into_iter().map(|other| other.map(drop))) {
         outcome.expect("every thread in line is served");
     }
@@ -154,7 +154,7 @@ impl<T: Clone> Log<T> {
 pub const TIME_TO_RETURN: Duration = Duration::from_millis(20);
 
 /// What came of the sections in front of one that is long: two of them are quick.
-pub struct Ahead {
+pub struct QuickSection {
     pub returned: AtomicBool,
 }
 
@@ -163,23 +163,23 @@ pub struct Ahead {
 pub fn behind_a_quick_section<M, T: Send>(
     locks: &NamedLockPool<M>,
     name: &LockName,
-    last: impl FnOnce(&mut diesel::r2d2::PooledConnection<M>, &Ahead) -> T + Send,
+    last: impl FnOnce(&mut diesel::r2d2::PooledConnection<M>, &QuickSection) -> T + Send,
 ) -> (Outcome<()>, thread::Result<Outcome<T>>)
 where
     M: ManageConnection<Connection = DbConnection> + Send + Sync,
     M::Connection: R2D2Connection,
 {
-    let ahead = Ahead { returned: AtomicBool::new(false) };
-    let (ahead, lock) = (&ahead, NamedLock::new(name).unwrap().timeout(SOON));
+    let quick_section = QuickSection { returned: AtomicBool::new(false) };
+    let (quick_section, lock) = (&quick_section, NamedLock::new(name).unwrap().timeout(SOON));
     thread::scope(|scope| {
         let first = locks.run(&lock, |_| {
             let quick = scope.spawn(|| {
                 let quick = locks.run(&lock, |_| Outcome::Ok(()));
-                ahead.returned.store(true, SeqCst);
+                quick_section.returned.store(true, SeqCst);
                 quick
             });
             wait_until("the second thread to be in line", || locks.waiting(name) == 1);
-            let last = scope.spawn(|| locks.run(&lock, |conn| Outcome::Ok(last(conn, ahead))));
+            let last = scope.spawn(|| locks.run(&lock, |conn| Outcome::Ok(last(conn, quick_section))));
             wait_until("the third thread to be in line", || locks.waiting(name) == 2);
             Outcome::Ok((quick, last))
         });

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 /// Polls are counted, so that every await is met, however fast the machine is.
 #[derive(Debug, Clone, Copy)]
-pub enum Cut {
+pub enum DropPoint {
     Never,
     After(Duration),
     /// Right after so many polls: a statement was sent.
@@ -20,7 +20,7 @@ pub enum Cut {
     Unread(u32),
 }
 
-impl Cut {
+impl DropPoint {
     /// For a future that is polled about so many times.
     pub fn random(polls: u32) -> Self {
         match fastrand::u8(..8) {
@@ -31,8 +31,8 @@ impl Cut {
         }
     }
 
-    /// `None` if the future was dropped. `before` comes right before that.
-    pub async fn apply<F: Future>(self, future: F, before: impl FnOnce()) -> Option<F::Output> {
+    /// `None` if the future was dropped. `before_drop` comes right before that.
+    pub async fn apply<F: Future>(self, future: F, before_drop: impl FnOnce()) -> Option<F::Output> {
         let mut future = pin!(future);
         let ended = match self {
             Self::Never => return Some(future.await),
@@ -41,13 +41,13 @@ impl Cut {
             Self::Unread(polls) => poll(future.as_mut(), polls, false).await,
         };
         if ended.is_none() {
-            before();
+            before_drop();
         }
         ended
     }
 }
 
-async fn poll<F: Future>(mut future: Pin<&mut F>, mut polls: u32, is_at_once: bool) -> Option<F::Output> {
+async fn poll<F: Future>(mut future: Pin<&mut F>, mut polls: u32, drop_at_once: bool) -> Option<F::Output> {
     poll_fn(|cx| {
         if polls == 0 {
             return Ready(None);
@@ -55,7 +55,7 @@ async fn poll<F: Future>(mut future: Pin<&mut F>, mut polls: u32, is_at_once: bo
         polls -= 1;
         match future.as_mut().poll(cx) {
             Ready(output) => Ready(Some(output)),
-            Pending if polls == 0 && is_at_once => Ready(None),
+            Pending if polls == 0 && drop_at_once => Ready(None),
             Pending => Pending,
         }
     })
