@@ -5,7 +5,7 @@ use std::{io::Read, os::unix::process::ExitStatusExt, time::Instant};
 use testkit::child::{self, Child};
 
 use crate::{
-    fixture::{Fixture, Work},
+    fixture::{Fixture, WorkResult},
     lock::Kind,
     scenario::{Outcome::*, SOON, Scenario, scenario},
     sql::{PATIENCE, connect, id},
@@ -30,9 +30,9 @@ pub fn scenarios() -> Vec<Scenario> {
 pub fn main(arguments: &[String]) {
     let mut conn = connect(&arguments[0]);
     child::say(id(&mut conn));
-    let kind = arguments.get(2).and_then(|word| Kind::from_word(word)).expect("what to lock");
+    let kind = arguments.get(2).and_then(|arg| Kind::from_arg(arg)).expect("what to lock");
     let lock = kind.lock(&arguments[1]).timeout(PATIENCE);
-    let outcome: Work = lock.run(&mut conn, |_| {
+    let outcome: WorkResult = lock.run(&mut conn, |_| {
         child::say("holding");
         let _ = std::io::stdin().read(&mut [0]);
         Result::Ok(())
@@ -42,7 +42,7 @@ pub fn main(arguments: &[String]) {
 
 /// A client, and its connection id.
 pub fn start(fixture: &Fixture) -> (Child, u64) {
-    let mut client = Child::start(&[fixture.server.url(), &fixture.name, &fixture.kind.word()], &[]);
+    let mut client = Child::start(&[fixture.server.url(), &fixture.name, &fixture.kind.to_arg()], &[]);
     let id = client.hear().parse().expect("a connection id");
     (client, id)
 }
@@ -50,26 +50,26 @@ pub fn start(fixture: &Fixture) -> (Child, u64) {
 pub fn kill(client: Child, fixture: &Fixture) {
     let status = client.kill();
     fixture.check(status.signal() == Some(SIGKILL), &format!("the client ended with {status}"));
-    fixture.saw(ProcessKilled);
+    fixture.record_outcome(ProcessKilled);
 }
 
 pub fn client_killed_while_holding(fixture: &Fixture) {
     for _ in 0..10 {
-        let (mut client, own) = start(fixture);
+        let (mut client, session_id) = start(fixture);
         assert_eq!(client.hear(), "holding");
-        assert_eq!(fixture.holder(), Some(own));
+        assert_eq!(fixture.holder(), Some(session_id));
         let killed = Instant::now();
         kill(client, fixture);
-        fixture.free_since(killed);
+        fixture.measure_free_since(killed);
     }
 }
 
 fn client_killed_while_waiting(fixture: &Fixture) {
     for _ in 0..10 {
         let rival = fixture.rival();
-        let (client, own) = start(fixture);
-        fixture.until_waiting(own);
+        let (client, session_id) = start(fixture);
+        fixture.until_waiting(session_id);
         kill(client, fixture);
-        fixture.free_after(rival);
+        fixture.release_and_measure(rival);
     }
 }

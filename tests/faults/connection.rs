@@ -6,7 +6,7 @@ use diesel::{connection::SimpleConnection, prelude::*, sql_query};
 
 use crate::{
     fixture::{Checkout, Fixture},
-    scenario::{Outcome::*, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::{id, number, release_lock},
 };
 
@@ -16,8 +16,8 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("connection_swapped", connection_swapped, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_forgotten", connection_forgotten, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_replaced", connection_replaced, &[ConnectionSwapped]).pool(&[Replaced]),
-        // The session is as good as ever, and yet another session held the lock meanwhile. What somebody else holds now
-        // stays theirs.
+        // The session is as good as ever, and yet another session held the lock meanwhile. What somebody else holds
+        // now stays theirs.
         scenario("lock_released_by_hand", lock_released_by_hand, &[Lost]).since("the thief's release").pool(&[Kept]),
         // Diesel does not see a raw BEGIN, nor do we: the lock is released, and the transaction stays open.
         scenario("raw_begin_left_open", raw_begin_left_open, &[Ok]).pool(&[Kept]),
@@ -25,28 +25,32 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-fn with_another_connection(fixture: &Fixture, put: impl FnOnce(&mut Checkout), look: impl FnOnce(&mut Checkout)) {
+fn with_another_connection(
+    fixture: &Fixture,
+    replace: impl FnOnce(&mut Checkout),
+    inspect: impl FnOnce(&mut Checkout),
+) {
     let pool = fixture.pool();
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |conn| {
-        put(conn);
+        replace(conn);
         Result::Ok(())
     });
-    fixture.free_now();
-    look(&mut conn);
-    fixture.until_gone(own);
+    fixture.measure_free_from_now();
+    inspect(&mut conn);
+    fixture.until_gone(session_id);
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 fn connection_swapped(fixture: &Fixture) {
     let mut other = fixture.connect();
-    let others = id(&mut other);
+    let other_id = id(&mut other);
     with_another_connection(
         fixture,
         |conn| mem::swap(&mut **conn, &mut other),
         |conn| {
-            fixture.check(id(conn) == others, "the session that was swapped in was harmed");
+            fixture.check(id(conn) == other_id, "the session that was swapped in was harmed");
         },
     );
 }
@@ -62,15 +66,15 @@ fn connection_replaced(fixture: &Fixture) {
 fn lock_released_by_hand(fixture: &Fixture) {
     let pool = fixture.pool();
     let (mut conn, _) = fixture.checkout(&pool);
-    let mut thief = None;
+    let mut other_holder = None;
     fixture.section(&fixture.lock(), &mut conn, |conn| {
         assert!(release_lock(conn, &fixture.name)?);
-        thief = Some(fixture.rival());
+        other_holder = Some(fixture.rival());
         Result::Ok(())
     });
-    fixture.free_after(thief.expect("the work has run"));
+    fixture.release_and_measure(other_holder.expect("the work has run"));
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 fn raw_begin_left_open(fixture: &Fixture) {
@@ -85,7 +89,7 @@ fn raw_begin_left_open(fixture: &Fixture) {
     fixture.check(fixture.value_in(&table) == Some(0), "the raw transaction was committed");
     let query = format!("SELECT a AS number FROM {table}");
     fixture.check(number(&mut conn, &query) == Some(7), "the raw transaction was rolled back");
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn transaction_left_open(fixture: &Fixture) {
@@ -101,5 +105,5 @@ fn transaction_left_open(fixture: &Fixture) {
     });
     let query = format!("SELECT a AS number FROM {table}");
     fixture.check(number(&mut conn, &query) == Some(0), "the transaction was not rolled back");
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }

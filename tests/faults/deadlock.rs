@@ -7,7 +7,7 @@ use diesel_named_lock::NamedLock;
 
 use crate::{
     fixture::{Checkout, Fixture, joined},
-    scenario::{Outcome::*, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, Scenario, scenario},
     sql::{PATIENCE, get_lock, id},
 };
 
@@ -29,7 +29,7 @@ fn deadlock_between_named_locks(fixture: &Fixture) {
     let second = NamedLock::new(format!("{}_second", fixture.name)).expect("a valid name").timeout(PATIENCE);
     let first = fixture.lock();
     let both_hold = Barrier::new(2);
-    let cross = |conn: &mut Checkout, outer: &NamedLock, inner: &NamedLock, until: &dyn Fn()| {
+    let run_nested = |conn: &mut Checkout, outer: &NamedLock, inner: &NamedLock, until: &dyn Fn()| {
         fixture.section(outer, conn, |conn| {
             both_hold.wait();
             until();
@@ -37,15 +37,15 @@ fn deadlock_between_named_locks(fixture: &Fixture) {
         });
     };
     thread::scope(|scope| {
-        let one = scope.spawn(|| cross(&mut one, &first, &second, &|| ()));
+        let one = scope.spawn(|| run_nested(&mut one, &first, &second, &|| ()));
         // Of two that begin to wait at the same moment, a server may refuse both.
-        cross(&mut two, &second, &first, &|| fixture.until_waiting(id_of_one));
+        run_nested(&mut two, &second, &first, &|| fixture.until_waiting(id_of_one));
         joined(one);
     });
-    fixture.free_now();
+    fixture.measure_free_from_now();
     for (conn, pool) in [one, two].into_iter().zip(&pools) {
         drop(conn);
-        fixture.serves(pool);
+        fixture.check_pool(pool);
     }
 }
 
@@ -55,23 +55,23 @@ fn deadlock_with_a_row(fixture: &Fixture) {
     conn.batch_execute("SET SESSION innodb_lock_wait_timeout = 1").expect("SET");
     let update = format!("UPDATE {} SET a = a + 1", fixture.table());
     let mut other = fixture.connect();
-    let others = id(&mut other);
+    let other_id = id(&mut other);
     other.batch_execute("BEGIN").expect("BEGIN");
     sql_query(&update).execute(&mut other).expect("an UPDATE");
     thread::scope(|scope| {
         let mut queue = None;
         fixture.section(&fixture.lock(), &mut conn, |conn| {
             queue = Some(scope.spawn(|| get_lock(&mut other, &fixture.name, PATIENCE)));
-            fixture.until_waiting(others);
+            fixture.until_waiting(other_id);
             sql_query(&update).execute(conn)?;
             Result::Ok(())
         });
         let got = queue.map(joined);
         fixture.check(matches!(got, Some(Result::Ok(true))), "the other session did not get the named lock");
     });
-    fixture.check(fixture.holder() == Some(others), "the section holds the lock still");
+    fixture.check(fixture.holder() == Some(other_id), "the section holds the lock still");
     other.batch_execute("COMMIT").expect("COMMIT");
     drop(other);
     fixture.until_free();
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }

@@ -21,8 +21,8 @@ use testkit::backend::{Db, DbConnection};
 
 use crate::{
     lock::Kind,
-    perform::ON_PURPOSE,
-    scenario::{AT_ONCE, Observed, Outcome, SOON, Served},
+    runner::ON_PURPOSE,
+    scenario::{AT_ONCE, Observed, Outcome, PoolConnection, SOON},
     sql::*,
 };
 
@@ -30,10 +30,10 @@ pub type Manager = ConnectionManager<DbConnection>;
 pub type Connections = Pool<Manager>;
 pub type Checkout = PooledConnection<Manager>;
 pub type Locks = NamedLockPool<Manager>;
-pub type Work = Result<(), NamedLockError>;
+pub type WorkResult = Result<(), NamedLockError>;
 
 /// The work of a section, with a value that must not get lost.
-type Valued<'w, C> = Box<dyn FnOnce(&mut C) -> Result<u32, NamedLockError> + 'w>;
+type BoxedWork<'w, C> = Box<dyn FnOnce(&mut C) -> Result<u32, NamedLockError> + 'w>;
 
 pub struct Fixture {
     pub server: Arc<Server>,
@@ -93,8 +93,8 @@ impl Fixture {
     }
 
     /// Whether to try again: for three seconds, and on a busy machine until all is seen that is to be seen.
-    pub fn tries(&self, since: Instant, all_is_seen: bool) -> bool {
-        since.elapsed() < Duration::from_secs(3) || (!all_is_seen && since.elapsed() < PATIENCE * 5)
+    pub fn should_keep_trying(&self, since: Instant, has_seen_all: bool) -> bool {
+        since.elapsed() < Duration::from_secs(3) || (!has_seen_all && since.elapsed() < PATIENCE * 5)
     }
 
     pub fn has_seen(&self, outcomes: &[Outcome]) -> bool {
@@ -205,25 +205,25 @@ impl Fixture {
         &self,
         lock: &NamedLock,
         conn: &mut C,
-        work: impl FnOnce(&mut C) -> Work,
+        work: impl FnOnce(&mut C) -> WorkResult,
     ) -> Outcome {
-        self.watched(work, |work| lock.section(conn, work))
+        self.run_and_record(work, |work| lock.section(conn, work))
     }
 
     /// The same, on the connection that comes with the turn.
-    pub fn section_in_turn(
+    pub fn section_in_lock_pool(
         &self,
         lock: &NamedLock,
         locks: &Locks,
-        work: impl FnOnce(&mut Checkout) -> Work,
+        work: impl FnOnce(&mut Checkout) -> WorkResult,
     ) -> Outcome {
-        self.watched(work, |work| locks.section(lock, work))
+        self.run_and_record(work, |work| locks.section(lock, work))
     }
 
-    fn watched<C>(
+    fn run_and_record<C>(
         &self,
-        work: impl FnOnce(&mut C) -> Work,
-        section: impl FnOnce(Valued<'_, C>) -> Result<Section<Result<u32, NamedLockError>>, NamedLockError>,
+        work: impl FnOnce(&mut C) -> WorkResult,
+        section: impl FnOnce(BoxedWork<'_, C>) -> Result<Section<Result<u32, NamedLockError>>, NamedLockError>,
     ) -> Outcome {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let value = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -253,28 +253,28 @@ impl Fixture {
                 }
             }
         };
-        self.saw(outcome);
+        self.record_outcome(outcome);
         outcome
     }
 
     /// Runs a section on a thread of its own until `meanwhile` has done something to it. Its work never runs.
     pub fn waiting_section(&self, conn: &mut Checkout, meanwhile: impl FnOnce(u64)) {
-        let own = id(conn);
+        let session_id = id(conn);
         thread::scope(|scope| {
             let section = scope.spawn(|| self.section(&self.lock(), conn, |_| panic!("the lock was not to be had")));
-            self.until_waiting(own);
-            meanwhile(own);
+            self.until_waiting(session_id);
+            meanwhile(session_id);
             joined(section);
         });
     }
 
-    pub fn saw(&self, outcome: Outcome) {
+    pub fn record_outcome(&self, outcome: Outcome) {
         *self.observe().outcomes.entry(outcome).or_default() += 1;
     }
 
-    pub fn check(&self, right: bool, what_is_wrong: &str) {
-        if !right {
-            self.observe().wrong.push(what_is_wrong.to_owned());
+    pub fn check(&self, condition: bool, violation: &str) {
+        if !condition {
+            self.observe().violations.push(violation.to_owned());
         }
     }
 
@@ -284,32 +284,32 @@ impl Fixture {
     }
 
     /// Notes how long after `since` somebody else has the lock.
-    pub fn free_since(&self, since: Instant) {
-        self.succeed();
-        self.note_free(since.elapsed());
+    pub fn measure_free_since(&self, since: Instant) {
+        self.acquire_as_successor();
+        self.record_free_after(since.elapsed());
     }
 
     /// Notes whether somebody else has the lock at once, or else how long it takes from now.
-    pub fn free_now(&self) {
+    pub fn measure_free_from_now(&self) {
         let start = Instant::now();
-        let waited = self.succeed();
-        self.note_free(if waited { start.elapsed() } else { AT_ONCE });
+        let waited = self.acquire_as_successor();
+        self.record_free_after(if waited { start.elapsed() } else { AT_ONCE });
     }
 
-    pub fn note_free(&self, after: Duration) {
+    pub fn record_free_after(&self, after: Duration) {
         let mut observed = self.observe();
         observed.free_after = observed.free_after.max(Some(after));
     }
 
     /// Another session acquires the lock and releases it. Returns whether it had to wait.
-    fn succeed(&self) -> bool {
+    fn acquire_as_successor(&self) -> bool {
         let mut successor = self.successor.lock().unwrap_or_else(PoisonError::into_inner);
         let names = self.kind.all(&self.name);
         let mut waited = false;
         for name in &names {
-            let mut ask = |wait| get_lock(&mut *successor, name, wait).expect("GET_LOCK");
-            let at_once = ask(Duration::ZERO);
-            assert!(at_once || ask(PATIENCE), "waited {PATIENCE:?} in vain for `{name}`");
+            let mut acquire = |wait| get_lock(&mut *successor, name, wait).expect("GET_LOCK");
+            let at_once = acquire(Duration::ZERO);
+            assert!(at_once || acquire(PATIENCE), "waited {PATIENCE:?} in vain for `{name}`");
             waited |= !at_once;
         }
         for name in &names {
@@ -319,12 +319,12 @@ impl Fixture {
     }
 
     /// The rival releases the lock. From then on, the lock must be free.
-    pub fn free_after(&self, rival: Rival) {
-        self.end(rival);
-        self.free_now();
+    pub fn release_and_measure(&self, rival: Rival) {
+        self.release_rival(rival);
+        self.measure_free_from_now();
     }
 
-    pub fn end(&self, mut rival: Rival) {
+    pub fn release_rival(&self, mut rival: Rival) {
         assert_eq!(self.holder(), Some(rival.id), "nobody else's lock was touched");
         assert!(release_lock(&mut rival.conn, &self.kind.held(&self.name)).expect("RELEASE_LOCK"));
     }
@@ -339,16 +339,16 @@ impl Fixture {
     }
 
     /// Notes which connection the pool serves. It has to work, and to hold nothing.
-    pub fn serves(&self, pool: &Connections) {
+    pub fn check_pool(&self, pool: &Connections) {
         let start = Instant::now();
         let mut conn = pool.get().expect("a checkout after the fault");
         let known = number(&mut conn, "SELECT @known IS NOT NULL AS number") == Some(1);
-        let outcome: Work = self.lock().no_wait().run_transaction(&mut conn, |conn| {
+        let outcome: WorkResult = self.lock().no_wait().run_transaction(&mut conn, |conn| {
             sql_query("SELECT 1").execute(conn)?;
             Ok(())
         });
         self.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
-        self.served(known, id(&mut conn), start);
+        self.check_recovery(known, id(&mut conn), start);
     }
 
     pub fn track(&self, session: u64) {
@@ -357,7 +357,7 @@ impl Fixture {
 
     /// Checks the rules of recovery: the section after the fault, begun at `start`, has succeeded in time on `session`,
     /// and the server soon has only one session for each pool.
-    pub fn served(&self, known: bool, session: u64, start: Instant) {
+    pub fn check_recovery(&self, known: bool, session: u64, start: Instant) {
         self.check(start.elapsed() < SOON, "the next section came too late");
         let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();
         let query = format!(
@@ -367,14 +367,14 @@ impl Fixture {
         let (fits, start) = (|| number(&mut *self.control(), &query) <= Some(other_pools.into()), Instant::now());
         wait_until("the replaced sessions to end", || fits() || start.elapsed() > SOON);
         self.check(fits(), "the server has more sessions than the pool");
-        self.observe().pool.insert(if known { Served::Kept } else { Served::Replaced });
+        self.observe().pool.insert(if known { PoolConnection::Kept } else { PoolConnection::Replaced });
     }
 
     /// Checks in, looks whether the lock is free, then what the pool serves.
-    pub fn free_and_serves(&self, conn: Checkout, pool: &Connections) {
-        self.free_now();
+    pub fn check_lock_and_pool(&self, conn: Checkout, pool: &Connections) {
+        self.measure_free_from_now();
         drop(conn);
-        self.serves(pool);
+        self.check_pool(pool);
     }
 
     /// Another server has taken the place of this one.

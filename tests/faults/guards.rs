@@ -15,12 +15,12 @@ use testkit::{
 
 use crate::{
     fixture::{Checkout, Connections, Fixture, catch},
-    scenario::{Fate, Outcome, Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome, Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
     server,
     sql::{PATIENCE, connect},
 };
 
-pub const OFTEN: Duration = Duration::from_millis(20);
+pub const PING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The idle limit of a guard, if it has one: after it, the server kills a session that it does not hear. A busy machine
 /// may be late with the pings, by seconds.
@@ -40,8 +40,8 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("guard_server_killed", server_killed, &[Lost])
             .since("the restart")
             .pool(&[Replaced])
-            .server(Fate::Killed),
-        scenario("guard_server_stopped", server_stopped, &[Ok]).pool(&[Kept]).server(Fate::Stopped),
+            .server(ServerImpact::Killed),
+        scenario("guard_server_stopped", server_stopped, &[Ok]).pool(&[Kept]).server(ServerImpact::Stopped),
         scenario("guard_network_reset", network_reset, &[Lost]).free_within(SOON).since("the reset").pool(&[Replaced]),
         scenario("guard_network_partition_then_resumed", network_partition, &[Lost])
             .free_within(FREE_WHEN_IDLE)
@@ -59,13 +59,13 @@ type Watched = WatchedGuard<NamedLockGuard<Checkout>>;
 /// Holds the lock by a watched guard until `meanwhile` has done something to it; then releases it.
 fn guarded(fixture: &Fixture, lock: &NamedLock, conn: Checkout, meanwhile: impl FnOnce(&Watched)) -> Checkout {
     let guard = lock.acquire(conn).unwrap_or_else(|failed| panic!("{failed}"));
-    let watched = guard.keep_alive(OFTEN).unwrap_or_else(|failed| panic!("{failed}"));
+    let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     meanwhile(&watched);
     let (outcome, conn) = match watched.into_guard().release() {
         Result::Ok(conn) => (Ok, conn),
         Err(GuardError { conn, error }) => (Outcome::of(&error), conn),
     };
-    fixture.saw(outcome);
+    fixture.record_outcome(outcome);
     conn
 }
 
@@ -75,30 +75,30 @@ fn until_lost(fixture: &Fixture, watched: &Watched) {
 
 fn connection_killed(fixture: &Fixture) {
     let pool = fixture.pool();
-    let (conn, own) = fixture.checkout(&pool);
+    let (conn, session_id) = fixture.checkout(&pool);
     let conn = guarded(fixture, &fixture.lock(), conn, |watched| {
         let killed = Instant::now();
-        fixture.kill(own);
-        fixture.free_since(killed);
+        fixture.kill(session_id);
+        fixture.measure_free_since(killed);
         until_lost(fixture, watched);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// The guard is held for twice its idle limit. That limit is long, because a stall of two thirds of it at any moment of
 /// the minute is a loss.
 fn kept_alive_for_a_minute(fixture: &Fixture) {
     let pool = fixture.pool();
-    let (conn, own) = fixture.checkout(&pool);
+    let (conn, session_id) = fixture.checkout(&pool);
     let conn = guarded(fixture, &fixture.lock().idle_limit(Duration::from_secs(30)), conn, |watched| {
         fixture.check(!watched.lost(Duration::from_secs(60)), "it was lost");
-        fixture.check(fixture.holder() == Some(own), "it is not held");
+        fixture.check(fixture.holder() == Some(session_id), "it is not held");
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn server_killed(fixture: &Fixture) {
-    server::killed(fixture, |conn, kill| {
+    server::with_server_killed(fixture, |conn, kill| {
         guarded(fixture, &fixture.lock(), conn, |watched| {
             kill();
             until_lost(fixture, watched);
@@ -114,38 +114,38 @@ fn server_stopped(fixture: &Fixture) {
         fixture.check(!watched.lost(Duration::from_millis(500)), "a server that is silent for a while is no loss");
         resume(&fixture.server);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
-fn through_a_network(fixture: &Fixture) -> (Proxy, Connections) {
+fn connect_through_proxy(fixture: &Fixture) -> (Proxy, Connections) {
     let network = Proxy::to(&fixture.server);
     let pool = fixture.pool_at(network.url());
     (network, pool)
 }
 
 fn network_reset(fixture: &Fixture) {
-    let (network, pool) = through_a_network(fixture);
+    let (network, pool) = connect_through_proxy(fixture);
     let (conn, _) = fixture.checkout(&pool);
     let conn = guarded(fixture, &fixture.lock(), conn, |watched| {
         let reset = Instant::now();
         network.reset();
-        fixture.free_since(reset);
+        fixture.measure_free_since(reset);
         until_lost(fixture, watched);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn network_partition(fixture: &Fixture) {
-    let (network, pool) = through_a_network(fixture);
+    let (network, pool) = connect_through_proxy(fixture);
     let (conn, _) = fixture.checkout(&pool);
     let conn = guarded(fixture, &fixture.lock().idle_limit(IDLE_LIMIT), conn, |watched| {
         let silent = Instant::now();
         network.partition();
         until_lost(fixture, watched);
-        fixture.free_since(silent);
+        fixture.measure_free_since(silent);
         network.resume();
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// A pool takes no connection back from a thread that panics.
@@ -153,12 +153,12 @@ fn dropped_by_a_panic(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, _) = fixture.checkout(&pool);
     let unwound = catch(|| {
-        guarded(fixture, &fixture.lock(), conn, |_| std::panic::panic_any(crate::perform::ON_PURPOSE));
+        guarded(fixture, &fixture.lock(), conn, |_| std::panic::panic_any(crate::runner::ON_PURPOSE));
     });
     fixture.check(unwound.is_err(), "the panic is resumed");
-    fixture.saw(Panicked);
-    fixture.free_now();
-    fixture.serves(&pool);
+    fixture.record_outcome(Panicked);
+    fixture.measure_free_from_now();
+    fixture.check_pool(&pool);
 }
 
 /// In a child: prints that it holds the lock. When told to continue, prints whether it is lost, and the outcome of the
@@ -166,7 +166,7 @@ fn dropped_by_a_panic(fixture: &Fixture) {
 pub fn main(arguments: &[String]) {
     let lock = NamedLock::new(&arguments[1]).expect("a valid name").idle_limit(IDLE_LIMIT);
     let guard = lock.acquire(connect(&arguments[0])).unwrap_or_else(|failed| panic!("{failed}"));
-    let watched = guard.keep_alive(OFTEN).unwrap_or_else(|failed| panic!("{failed}"));
+    let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     child::say("holding");
     let _ = std::io::stdin().read(&mut [0]);
     // Before any ping: the time alone tells.
@@ -180,10 +180,10 @@ fn client_stopped(fixture: &Fixture) {
     let process = Pid::from_raw(client.id() as i32).expect("a process id");
     let stopped = Instant::now();
     kill_process(process, Signal::STOP).expect("a process that lives");
-    fixture.free_since(stopped);
+    fixture.measure_free_since(stopped);
     kill_process(process, Signal::CONT).expect("a process that lives");
     client.go();
     fixture.check(client.hear() == "true", "the loss was not known at once");
     fixture.check(client.hear() == "true", "the release did not say so");
-    fixture.saw(Lost);
+    fixture.record_outcome(Lost);
 }

@@ -17,7 +17,7 @@ use testkit::proxy::Proxy;
 use crate::{
     fixture::{Checkout, Connections, Fixture, Locks, joined},
     observer::Failures,
-    scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
     sql::{PATIENCE, id, wait_until},
 };
 
@@ -31,7 +31,7 @@ pub fn scenarios() -> Vec<Scenario> {
         // Interrupted several times in a row, the first one can't be shown to be alone (Lost), and the next one starts
         // afresh.
         scenario("query_killed_at_the_hand_off", query_killed, &[Ok])
-            .perhaps(&[Lost, Interrupted])
+            .allowed(&[Lost, Interrupted])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
         // Nothing is handed on before the server has responded.
@@ -62,16 +62,16 @@ fn two_in_line(
     let (entered, has_entered) = mpsc::channel();
     thread::scope(|scope| {
         let first = scope.spawn(move || {
-            fixture.section_in_turn(&fixture.lock(), locks, |conn| {
-                let own = id(conn);
+            fixture.section_in_lock_pool(&fixture.lock(), locks, |conn| {
+                let session_id = id(conn);
                 entered.send(()).expect("somebody waits for it");
                 wait_until("the next one to be in line", || waiting(fixture, locks) == 1);
-                at_end(own);
+                at_end(session_id);
                 Result::Ok(())
             })
         });
         has_entered.recv_timeout(PATIENCE).expect("the first one gets in");
-        fixture.section_in_turn(&fixture.lock().timeout(timeout), locks, |conn| {
+        fixture.section_in_lock_pool(&fixture.lock().timeout(timeout), locks, |conn| {
             in_next(conn);
             Result::Ok(())
         });
@@ -88,9 +88,9 @@ fn connection_killed(fixture: &Fixture) {
     for _ in 0..20 {
         let pool = fixture.pool();
         fixture.checkout(&pool);
-        two_in_line(fixture, &locks(&pool), PATIENCE, |own| fixture.kill(own), |_| ());
-        fixture.free_now();
-        fixture.serves(&pool);
+        two_in_line(fixture, &locks(&pool), PATIENCE, |session_id| fixture.kill(session_id), |_| ());
+        fixture.measure_free_from_now();
+        fixture.check_pool(&pool);
     }
 }
 
@@ -100,18 +100,18 @@ fn query_killed(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();
     let interrupted = Failures::default();
-    let (begin, can_be) = (Instant::now(), fixture.short_statements_are_interrupted());
-    while interrupted.all() < ENOUGH && fixture.tries(begin, interrupted.all() > 0 || !can_be) {
-        let (mut conn, own) = fixture.checkout(&pool);
+    let (begin, can_interrupt) = (Instant::now(), fixture.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && fixture.should_keep_trying(begin, interrupted.all() > 0 || !can_interrupt) {
+        let (mut conn, session_id) = fixture.checkout(&pool);
         interrupted.watch(&mut conn, fixture);
         drop(conn);
-        let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
-        let stop = || dry.store(true, Ordering::Relaxed);
+        let (start, stop_killing) = (Barrier::new(2), AtomicBool::new(false));
+        let stop = || stop_killing.store(true, Ordering::Relaxed);
         thread::scope(|scope| {
             scope.spawn(|| {
                 start.wait();
-                while !dry.load(Ordering::Relaxed) {
-                    let _ = fixture.try_kill_query(own);
+                while !stop_killing.load(Ordering::Relaxed) {
+                    let _ = fixture.try_kill_query(session_id);
                 }
             });
             let begin = |_| {
@@ -120,49 +120,49 @@ fn query_killed(fixture: &Fixture) {
             two_in_line(fixture, &locks(&pool), PATIENCE, begin, |_| stop());
             stop();
         });
-        fixture.free_now();
+        fixture.measure_free_from_now();
     }
-    fixture.check(interrupted.all() > 0 || !can_be, "no query was interrupted");
+    fixture.check(interrupted.all() > 0 || !can_interrupt, "no query was interrupted");
     fixture.note(format!(
         "{} queries failed, {} of them with the lock still held",
         interrupted.all(),
         interrupted.held()
     ));
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 /// The network is silent from the end of the first one's work on, until `meanwhile` has done something about it.
-fn silent(fixture: &Fixture, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Locks) + Send) {
+fn with_partition(fixture: &Fixture, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Locks) + Send) {
     let network = Proxy::to(&fixture.server);
     let pool = fixture.pool_at(network.url());
-    let (_, own) = fixture.checkout(&pool);
+    let (_, session_id) = fixture.checkout(&pool);
     let locks = locks(&pool);
     thread::scope(|scope| {
         scope.spawn(|| {
             network.until_withheld();
-            fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
+            fixture.check(fixture.holder() == Some(session_id), "the session holds the lock no more");
             meanwhile(&network, &locks);
         });
         two_in_line(fixture, &locks, timeout, |_| network.partition(), |_| ());
     });
-    fixture.free_now();
-    fixture.serves(&pool);
+    fixture.measure_free_from_now();
+    fixture.check_pool(&pool);
 }
 
 fn partition_then_resumed(fixture: &Fixture) {
-    silent(fixture, PATIENCE, |network, locks| {
+    with_partition(fixture, PATIENCE, |network, locks| {
         fixture.check(waiting(fixture, locks) == 1, "the next one did not wait for the response");
         network.resume();
     });
 }
 
 fn partition_then_closed(fixture: &Fixture) {
-    silent(fixture, PATIENCE, |network, _| network.close());
+    with_partition(fixture, PATIENCE, |network, _| network.close());
 }
 
 fn next_one_gives_up(fixture: &Fixture) {
     // It is to be seen in line before, also on a busy machine. After 10 seconds, it would get the turn.
-    silent(fixture, Duration::from_secs(6), |network, locks| {
+    with_partition(fixture, Duration::from_secs(6), |network, locks| {
         wait_until("the next one to give up", || waiting(fixture, locks) == 0);
         network.resume();
     });
@@ -173,6 +173,6 @@ fn reset(fixture: &Fixture) {
     let pool = fixture.pool_at(network.url());
     fixture.checkout(&pool);
     two_in_line(fixture, &locks(&pool), PATIENCE, |_| network.reset(), |_| ());
-    fixture.free_now();
-    fixture.serves(&pool);
+    fixture.measure_free_from_now();
+    fixture.check_pool(&pool);
 }

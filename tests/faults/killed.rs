@@ -13,10 +13,10 @@ use diesel::{prelude::*, sql_query};
 use testkit::backend::DbConnection;
 
 use crate::{
-    fixture::{Fixture, Work, joined},
+    fixture::{Fixture, WorkResult, joined},
     observer::Failures,
     race::Race,
-    scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
     sql::*,
 };
 
@@ -36,21 +36,21 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced]),
         // A release that the server confirms before it notices the kill is a release.
         scenario("connection_killed_between_work_and_release", connection_killed_before_the_release, &[Lost])
-            .perhaps(&[Ok])
+            .allowed(&[Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
         scenario("query_killed_while_waiting", query_killed_while_waiting, &[Interrupted])
             .since("the holder's release")
             .pool(&[Kept]),
         scenario("query_killed_during_a_statement", query_killed_during_a_statement, &[WorkFailed]).pool(&[Kept]),
-        // An acquire that was killed may hold the lock: this is released, or its session ended (Broken). A release that
-        // has succeeded, and is killed before it says so, leaves nothing to confirm: Lost.
+        // An acquire that was killed may hold the lock: this is released, or its session ended (Broken). A release
+        // that has succeeded, and is killed before it says so, leaves nothing to confirm: Lost.
         scenario("query_killed_at_the_moment_of_the_grant", query_killed_at_the_grant, &[Ok, Interrupted])
-            .perhaps(&[Lost, Broken])
+            .allowed(&[Lost, Broken])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
         scenario("query_killed_at_the_release", query_killed_at_the_release, &[Ok])
-            .perhaps(&[Lost])
+            .allowed(&[Lost])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
     ]
@@ -59,78 +59,78 @@ pub fn scenarios() -> Vec<Scenario> {
 fn connection_killed_while_waiting(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);
-    fixture.waiting_section(&mut conn, |own| fixture.kill(own));
+    fixture.waiting_section(&mut conn, |session_id| fixture.kill(session_id));
     drop(conn);
-    fixture.free_after(rival);
-    fixture.serves(&pool);
+    fixture.release_and_measure(rival);
+    fixture.check_pool(&pool);
 }
 
 pub fn connection_killed_during_the_work(fixture: &Fixture) {
     let pool = fixture.pool();
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |_| {
         let killed = Instant::now();
-        fixture.kill(own);
+        fixture.kill(session_id);
         // While the closure continues, unaware of it.
-        fixture.free_since(killed);
-        fixture.until_gone(own);
+        fixture.measure_free_since(killed);
+        fixture.until_gone(session_id);
         Result::Ok(())
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// Waits on the server until it is killed.
-fn long_statement(conn: &mut DbConnection) -> Work {
+fn long_statement(conn: &mut DbConnection) -> WorkResult {
     sql_query("SELECT COUNT(*) FROM (SELECT 1 AS one) AS t WHERE SLEEP(600) = one").execute(conn)?;
     Result::Ok(())
 }
 
 fn during_a_statement(fixture: &Fixture, kill: impl FnOnce(u64)) {
     let pool = fixture.pool();
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     thread::scope(|scope| {
         let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |conn| long_statement(conn)));
-        fixture.until_in_state(own, "User sleep");
-        kill(own);
+        fixture.until_in_state(session_id, "User sleep");
+        kill(session_id);
         joined(section);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn connection_killed_during_a_statement(fixture: &Fixture) {
-    during_a_statement(fixture, |own| fixture.kill(own));
+    during_a_statement(fixture, |session_id| fixture.kill(session_id));
 }
 
 pub fn query_killed_during_a_statement(fixture: &Fixture) {
-    during_a_statement(fixture, |own| fixture.kill_query(own));
+    during_a_statement(fixture, |session_id| fixture.kill_query(session_id));
 }
 
 /// The server says that it kills; how far it is when the release comes differs from round to round.
 pub fn connection_killed_before_the_release(fixture: &Fixture) {
     for _ in 0..40 {
         let pool = fixture.pool();
-        let (mut conn, own) = fixture.checkout(&pool);
+        let (mut conn, session_id) = fixture.checkout(&pool);
         fixture.section(&fixture.lock(), &mut conn, |_| {
-            fixture.kill(own);
+            fixture.kill(session_id);
             Result::Ok(())
         });
-        fixture.free_and_serves(conn, &pool);
+        fixture.check_lock_and_pool(conn, &pool);
     }
 }
 
 fn query_killed_while_waiting(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);
-    fixture.waiting_section(&mut conn, |own| fixture.kill_query(own));
-    fixture.free_after(rival);
+    fixture.waiting_section(&mut conn, |session_id| fixture.kill_query(session_id));
+    fixture.release_and_measure(rival);
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 fn query_killed_at_the_grant(fixture: &Fixture) {
     const ROUNDS: u32 = 200;
     let pool = fixture.pool();
-    let (mut conn, mut own) = fixture.checkout(&pool);
+    let (mut conn, mut session_id) = fixture.checkout(&pool);
     let mut rival = fixture.rival();
     let failed = Failures::default();
     failed.watch(&mut conn, fixture);
@@ -139,10 +139,10 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
     for _ in 0..ROUNDS {
         let outcome = thread::scope(|scope| {
             let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(())));
-            fixture.until_waiting(own);
+            fixture.until_waiting(session_id);
             let kill = scope.spawn(|| {
                 race.start();
-                fixture.kill_query(own);
+                fixture.kill_query(session_id);
             });
             race.start_later();
             assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
@@ -154,10 +154,10 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
         } else {
             race.was_too_late()
         }
-        fixture.free_now();
+        fixture.measure_free_from_now();
         if outcome == Broken {
             drop(conn);
-            (conn, own) = fixture.checkout(&pool);
+            (conn, session_id) = fixture.checkout(&pool);
             failed.watch(&mut conn, fixture);
         }
         assert!(get_lock(&mut rival.conn, &fixture.name, Duration::ZERO).expect("GET_LOCK"));
@@ -165,45 +165,45 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
     fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
     drop(rival);
     fixture.until_free();
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// It rains kills from the end of the work to the end of the section, until enough have interrupted.
 fn query_killed_at_the_release(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();
-    let (mut conn, mut own) = fixture.checkout(&pool);
+    let (mut conn, mut session_id) = fixture.checkout(&pool);
     let interrupted = Failures::default();
     interrupted.watch(&mut conn, fixture);
-    let (begin, can_be) = (Instant::now(), fixture.short_statements_are_interrupted());
-    while interrupted.all() < ENOUGH && fixture.tries(begin, interrupted.all() > 0 || !can_be) {
-        let (start, dry) = (Barrier::new(2), AtomicBool::new(false));
+    let (begin, can_interrupt) = (Instant::now(), fixture.short_statements_are_interrupted());
+    while interrupted.all() < ENOUGH && fixture.should_keep_trying(begin, interrupted.all() > 0 || !can_interrupt) {
+        let (start, stop_killing) = (Barrier::new(2), AtomicBool::new(false));
         let outcome = thread::scope(|scope| {
             scope.spawn(|| {
                 start.wait();
-                while !dry.load(Ordering::Relaxed) {
-                    let _ = fixture.try_kill_query(own);
+                while !stop_killing.load(Ordering::Relaxed) {
+                    let _ = fixture.try_kill_query(session_id);
                 }
             });
             let outcome = fixture.section(&fixture.lock(), &mut conn, |_| {
                 start.wait();
                 Result::Ok(())
             });
-            dry.store(true, Ordering::Relaxed);
+            stop_killing.store(true, Ordering::Relaxed);
             outcome
         });
-        fixture.free_now();
+        fixture.measure_free_from_now();
         if outcome != Ok {
             drop(conn);
-            (conn, own) = fixture.checkout(&pool);
+            (conn, session_id) = fixture.checkout(&pool);
             interrupted.watch(&mut conn, fixture);
         }
     }
-    fixture.check(interrupted.all() > 0 || !can_be, "no release was interrupted");
+    fixture.check(interrupted.all() > 0 || !can_interrupt, "no release was interrupted");
     fixture.note(format!(
         "{} releases failed, {} of them with the lock still held",
         interrupted.all(),
         interrupted.held()
     ));
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }

@@ -13,7 +13,7 @@ use crate::{
     fixture::{Fixture, joined},
     observer::Failures,
     race::Race,
-    scenario::{AT_ONCE, Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{AT_ONCE, Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
     sql::{get_lock, release_lock},
 };
 
@@ -33,28 +33,28 @@ pub fn scenarios() -> Vec<Scenario> {
         .pool(&[Kept]),
         // On MySQL it fails, and yet may hold the lock. Then this is released, or its session ended.
         scenario("time_limit_at_the_moment_of_the_grant", time_limit_at_the_grant, &[Ok, Timeout])
-            .perhaps(if mysql { &[Broken] } else { &[] })
+            .allowed(if mysql { &[Broken] } else { &[] })
             .free_within(if mysql { SOON } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] }),
         // Both are due when the server continues. The limit mostly comes first.
         scenario("time_limit_and_grant_in_one_moment", time_limit_and_grant, &[Timeout])
-            .perhaps(if mysql { &[Ok, Broken] } else { &[Ok] })
+            .allowed(if mysql { &[Ok, Broken] } else { &[Ok] })
             .free_within(if mysql { SOON } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] })
-            .server(Fate::Stopped),
+            .server(ServerImpact::Stopped),
     ]
 }
 
 fn wait_timeout_passes(fixture: &Fixture) {
     let pool = fixture.pool();
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |conn| {
         // Only now: a busy machine may be late with the acquire.
         conn.batch_execute("SET SESSION wait_timeout = 1")?;
-        fixture.until_gone(own);
+        fixture.until_gone(session_id);
         Result::Ok(())
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// The limit is for every statement of the session, and only the wait may be longer, also on a busy machine.
@@ -65,9 +65,9 @@ fn statement_time_limit(fixture: &Fixture) {
     conn.batch_execute(limit).expect("SET");
     let lock = fixture.lock().timeout(Duration::from_secs(15));
     fixture.section(&lock, &mut conn, |_| panic!("the lock was not to be had"));
-    fixture.free_after(rival);
+    fixture.release_and_measure(rival);
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 /// The holder releases the lock as the waiter gives up, ever closer to the same instant.
@@ -82,8 +82,8 @@ fn time_limit_at_the_grant(fixture: &Fixture) {
     let lock = fixture.lock().timeout(TIMEOUT);
     let mut race = Race::after(TIMEOUT);
     // MariaDB's own timeout is exact, and a response, not an error.
-    let (begin, can_be) = (Instant::now(), fixture.is_mysql());
-    while fixture.tries(begin, fixture.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_be)) {
+    let (begin, can_interrupt) = (Instant::now(), fixture.is_mysql());
+    while fixture.should_keep_trying(begin, fixture.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_interrupt)) {
         let outcome = thread::scope(|scope| {
             let section = scope.spawn(|| {
                 race.start();
@@ -98,7 +98,7 @@ fn time_limit_at_the_grant(fixture: &Fixture) {
         } else {
             race.was_too_late()
         }
-        fixture.free_now();
+        fixture.measure_free_from_now();
         if outcome == Broken {
             drop(conn);
             conn = fixture.checkout(&pool).0;
@@ -108,9 +108,9 @@ fn time_limit_at_the_grant(fixture: &Fixture) {
     }
     drop(rival);
     fixture.until_free();
-    fixture.check(failed.all() > 0 || !can_be, "no time limit has interrupted");
+    fixture.check(failed.all() > 0 || !can_interrupt, "no time limit has interrupted");
     fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// While the server is stopped, the holder releases the lock, and the waiter's time passes.
@@ -119,7 +119,7 @@ fn time_limit_and_grant(fixture: &Fixture) {
     const TIMEOUT: Duration = Duration::from_micros(40_500);
 
     let pool = fixture.pool();
-    let (mut conn, mut own) = fixture.checkout(&pool);
+    let (mut conn, mut session_id) = fixture.checkout(&pool);
     let mut rival = fixture.rival();
     let failed = Failures::default();
     failed.watch(&mut conn, fixture);
@@ -129,7 +129,7 @@ fn time_limit_and_grant(fixture: &Fixture) {
         let outcome = thread::scope(|scope| {
             let start = Instant::now();
             let section = scope.spawn(|| fixture.section(&lock, &mut conn, |_| Result::Ok(())));
-            while !fixture.is_waiting(own) {
+            while !fixture.is_waiting(session_id) {
                 if section.is_finished() {
                     // The wait was over before anybody could see it.
                     joined(section);
@@ -149,10 +149,10 @@ fn time_limit_and_grant(fixture: &Fixture) {
             continue;
         };
         rounds += 1;
-        fixture.free_now();
+        fixture.measure_free_from_now();
         if outcome == Broken {
             drop(conn);
-            (conn, own) = fixture.checkout(&pool);
+            (conn, session_id) = fixture.checkout(&pool);
             failed.watch(&mut conn, fixture);
         }
         assert!(get_lock(&mut rival.conn, &fixture.name, Duration::ZERO).expect("GET_LOCK"));
@@ -160,5 +160,5 @@ fn time_limit_and_grant(fixture: &Fixture) {
     drop(rival);
     fixture.until_free();
     fixture.note(format!("{} acquires failed with an error, {} of them held the lock", failed.all(), failed.held()));
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }

@@ -20,12 +20,12 @@ const KINDS: [Kind; 3] = [Kind::Named, Kind::Permit, Kind::Exclusive];
 
 impl Kind {
     /// For the command line of a child.
-    pub fn word(self) -> String {
+    pub fn to_arg(self) -> String {
         format!("{self:?}")
     }
 
-    pub fn from_word(word: &str) -> Option<Self> {
-        KINDS.into_iter().find(|kind| kind.word() == word)
+    pub fn from_arg(arg: &str) -> Option<Self> {
+        KINDS.into_iter().find(|kind| kind.to_arg() == arg)
     }
 
     pub fn lock(self, name: &str) -> NamedLock {
@@ -37,7 +37,7 @@ impl Kind {
     }
 
     /// The lock of a section that waits behind one which waits for this lock.
-    pub fn lock_behind(self, name: &str) -> NamedLock {
+    pub fn next_waiter_lock(self, name: &str) -> NamedLock {
         match self {
             Self::Named | Self::Permit => self.lock(name),
             Self::Exclusive => SharedLock::new(name).expect("a valid name").shared(),

@@ -6,7 +6,7 @@
 //! within `SOON`. `cargo test --test faults --all-features [PART OF A NAME]` ends with one report; `TEST_SERVER` names
 //! the server.
 
-mod async_room;
+mod async_fixture;
 mod client;
 mod connection;
 mod deadlock;
@@ -20,16 +20,16 @@ mod network;
 mod nonblocking;
 mod observer;
 mod panics;
-mod perform;
 mod permits;
 mod pools;
 mod race;
 mod report;
+mod runner;
 mod scenario;
 mod server;
 mod servers;
 mod sql;
-mod started;
+mod subprocess;
 
 use std::sync::Arc;
 
@@ -43,18 +43,18 @@ fn main() {
     if let Some(arguments) = testkit::child::arguments() {
         return match arguments.get(2).map(String::as_str) {
             Some(guards::CHILD) => guards::main(&arguments),
-            Some(started::CHILD) => started::main(&arguments),
+            Some(subprocess::CHILD) => subprocess::main(&arguments),
             _ => client::main(&arguments),
         };
     }
-    perform::silence_panics_on_purpose();
+    runner::silence_panics_on_purpose();
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(THREADS);
 
     let report = Arc::default();
     let trials = scenarios().into_iter().map(|scenario| {
         let report = Arc::clone(&report);
-        Trial::test(scenario.name, move || perform::perform(&scenario, &report).map_err(Into::into))
+        Trial::test(scenario.name, move || runner::run_scenario(&scenario, &report).map_err(Into::into))
     });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
     report::print(&report);
@@ -72,7 +72,7 @@ fn scenarios() -> Vec<Scenario> {
         limits::scenarios(),
         killed::scenarios(),
         client::scenarios(),
-        started::scenarios(),
+        subprocess::scenarios(),
         deadlock::scenarios(),
         panics::scenarios(),
         connection::scenarios(),

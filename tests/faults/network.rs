@@ -11,13 +11,13 @@ use testkit::proxy::Proxy;
 
 use crate::{
     fixture::{Connections, Fixture, joined},
-    scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
     sql::{id, release_lock, wait_until},
 };
 
 /// The server ends a session of which it has heard nothing for its `wait_timeout`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-pub const WAIT_TIMEOUT_OF_ONE_SECOND: Duration = WAIT_TIMEOUT.saturating_add(SOON);
+pub const FREE_AFTER_WAIT_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_add(SOON);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
@@ -31,7 +31,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced]),
         // As of a host that died: the server learns it only from its own timeouts.
         scenario("network_partition_to_the_server_for_ever", partition_to_the_server_for_ever, &[Lost])
-            .free_within(WAIT_TIMEOUT_OF_ONE_SECOND)
+            .free_within(FREE_AFTER_WAIT_TIMEOUT)
             .since("the silence (wait_timeout 1 s)")
             .pool(&[Replaced]),
         scenario("network_partition_while_waiting_then_resumed", partition_while_waiting_then_resumed, &[Ok])
@@ -52,7 +52,7 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-pub fn network(fixture: &Fixture) -> (Proxy, Connections) {
+pub fn pool_through_proxy(fixture: &Fixture) -> (Proxy, Connections) {
     let network = Proxy::to(&fixture.server);
     let pool = fixture.pool_at(network.url());
     (network, pool)
@@ -60,8 +60,8 @@ pub fn network(fixture: &Fixture) -> (Proxy, Connections) {
 
 /// A section whose release does not get through, until `meanwhile` has done something about it.
 fn partition_while_holding(fixture: &Fixture, meanwhile: impl FnOnce(&Proxy)) {
-    let (network, pool) = network(fixture);
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (network, pool) = pool_through_proxy(fixture);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     thread::scope(|scope| {
         let section = scope.spawn(|| {
             fixture.section(&fixture.lock(), &mut conn, |_| {
@@ -71,11 +71,11 @@ fn partition_while_holding(fixture: &Fixture, meanwhile: impl FnOnce(&Proxy)) {
         });
         network.until_withheld();
         fixture.check(!section.is_finished(), "the section ended without a response from the server");
-        fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
+        fixture.check(fixture.holder() == Some(session_id), "the session holds the lock no more");
         meanwhile(&network);
         joined(section);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 pub fn partition_while_holding_then_resumed(fixture: &Fixture) {
@@ -86,80 +86,80 @@ pub fn partition_while_holding_then_closed(fixture: &Fixture) {
     partition_while_holding(fixture, |network| {
         let closed = Instant::now();
         network.close();
-        fixture.free_since(closed);
+        fixture.measure_free_since(closed);
     });
 }
 
 pub fn partition_to_the_server_for_ever(fixture: &Fixture) {
-    let (network, pool) = network(fixture);
-    let (mut conn, own) = fixture.checkout(&pool);
-    let mut heard = Instant::now();
+    let (network, pool) = pool_through_proxy(fixture);
+    let (mut conn, session_id) = fixture.checkout(&pool);
+    let mut last_sent = Instant::now();
     fixture.section(&fixture.lock(), &mut conn, |conn| {
         // Only now: a busy machine may be late with the acquire.
-        heard = Instant::now();
+        last_sent = Instant::now();
         sql_query("SET SESSION wait_timeout = 1").execute(conn)?;
         network.close_the_clients_end_only();
         Result::Ok(())
     });
     let silent = Instant::now();
-    let is_held = fixture.holder() == Some(own);
-    fixture.check(is_held || heard.elapsed() >= WAIT_TIMEOUT, "the server has noticed the silence too early");
-    fixture.free_since(silent);
+    let is_held = fixture.holder() == Some(session_id);
+    fixture.check(is_held || last_sent.elapsed() >= WAIT_TIMEOUT, "the server has noticed the silence too early");
+    fixture.measure_free_since(silent);
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 fn partition_while_waiting_then_resumed(fixture: &Fixture) {
-    let (network, pool) = network(fixture);
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (network, pool) = pool_through_proxy(fixture);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     let mut rival = fixture.rival();
     thread::scope(|scope| {
         let section = scope.spawn(|| fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(())));
-        fixture.until_waiting(own);
+        fixture.until_waiting(session_id);
         network.partition();
         assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
-        wait_until("the grant", || fixture.holder() == Some(own));
+        wait_until("the grant", || fixture.holder() == Some(session_id));
         fixture.check(!section.is_finished(), "the section ended without a response from the server");
         network.resume();
         joined(section);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn partition_at_the_grant_then_closed(fixture: &Fixture) {
-    let (network, pool) = network(fixture);
+    let (network, pool) = pool_through_proxy(fixture);
     let mut rival = fixture.rival();
     let (mut conn, _) = fixture.checkout(&pool);
-    fixture.waiting_section(&mut conn, |own| {
+    fixture.waiting_section(&mut conn, |session_id| {
         network.partition();
         assert!(release_lock(&mut rival.conn, &fixture.name).expect("RELEASE_LOCK"));
-        wait_until("the grant", || fixture.holder() == Some(own));
+        wait_until("the grant", || fixture.holder() == Some(session_id));
         let closed = Instant::now();
         network.close();
-        fixture.free_since(closed);
+        fixture.measure_free_since(closed);
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 pub fn reset_while_holding(fixture: &Fixture) {
-    let (network, pool) = network(fixture);
+    let (network, pool) = pool_through_proxy(fixture);
     let (mut conn, _) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |conn| {
         id(conn);
         let reset = Instant::now();
         network.reset();
-        fixture.free_since(reset);
+        fixture.measure_free_since(reset);
         Result::Ok(())
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn reset_while_waiting(fixture: &Fixture) {
-    let (network, pool) = network(fixture);
+    let (network, pool) = pool_through_proxy(fixture);
     let rival = fixture.rival();
     let (mut conn, _) = fixture.checkout(&pool);
     fixture.waiting_section(&mut conn, |_| network.reset());
     drop(conn);
-    fixture.free_after(rival);
-    fixture.serves(&pool);
+    fixture.release_and_measure(rival);
+    fixture.check_pool(&pool);
 }

@@ -15,25 +15,27 @@ use testkit::{
 };
 
 use crate::{
-    async_room::{Conn, Room},
-    fixture::{Fixture, Work, joined},
-    scenario::{Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
+    async_fixture::{AsyncFixture, Conn},
+    fixture::{Fixture, WorkResult, joined},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
     server, servers,
 };
 
 /// For so long a server is stopped.
-const A_SECOND: Duration = Duration::from_secs(1);
+const STOP_DURATION: Duration = Duration::from_secs(1);
 
 /// For so long a statement runs that is to be seen.
-const STATEMENT: Duration = Duration::from_secs(20);
+const STATEMENT_DURATION: Duration = Duration::from_secs(20);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
         scenario("async_server_killed_in_the_closure", server_killed, &[Lost])
             .since("the restart")
             .pool(&[Replaced])
-            .server(Fate::Killed),
-        scenario("async_server_stopped_in_the_closure", server_stopped, &[Ok]).pool(&[Kept]).server(Fate::Stopped),
+            .server(ServerImpact::Killed),
+        scenario("async_server_stopped_in_the_closure", server_stopped, &[Ok])
+            .pool(&[Kept])
+            .server(ServerImpact::Stopped),
         scenario("async_connection_killed_while_waiting", connection_killed_while_waiting, &[Broken])
             .free_within(SOON)
             .since("the holder's release")
@@ -78,7 +80,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the drop")
             .pool(&[Replaced]),
         scenario("async_dropped_during_a_statement", dropped_during_a_statement, &[Dropped])
-            .free_within(SOON.saturating_add(STATEMENT))
+            .free_within(SOON.saturating_add(STATEMENT_DURATION))
             .since("the drop (a statement of 20 s)")
             .pool(&[Replaced]),
         // A second connection of the pool kills the statement.
@@ -92,106 +94,106 @@ pub fn scenarios() -> Vec<Scenario> {
 fn server_killed(fixture: &Fixture) {
     let next = servers::spare();
     let network = Proxy::to(&fixture.server);
-    let room = Room::at(fixture, network.url());
-    let (mut conn, _) = room.checkout();
-    room.section(&mut conn, || {
+    let async_fixture = AsyncFixture::at(fixture, network.url());
+    let (mut conn, _) = async_fixture.checkout();
+    async_fixture.section(&mut conn, || {
         network.lead_to(&next);
         server::kill(&fixture.server);
     });
     fixture.move_to(&next);
-    room.free_and_serves(conn);
-    drop(room);
+    async_fixture.check_lock_and_pool(conn);
+    drop(async_fixture);
     servers::give_back(next);
 }
 
 fn server_stopped(fixture: &Fixture) {
-    let room = Room::on(fixture);
-    let (mut conn, _) = room.checkout();
+    let async_fixture = AsyncFixture::on(fixture);
+    let (mut conn, _) = async_fixture.checkout();
     let start = Instant::now();
     thread::scope(|scope| {
-        room.section(&mut conn, || {
+        async_fixture.section(&mut conn, || {
             stop(&fixture.server);
             scope.spawn(|| {
-                thread::sleep(A_SECOND);
+                thread::sleep(STOP_DURATION);
                 resume(&fixture.server);
             });
         });
-        fixture.check(start.elapsed() >= A_SECOND, "the section ended while the server was stopped");
+        fixture.check(start.elapsed() >= STOP_DURATION, "the section ended while the server was stopped");
     });
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
 }
 
 /// A section in line for the lock, until `meanwhile` has done something to it.
 fn while_waiting(fixture: &Fixture, meanwhile: impl FnOnce(u64)) {
-    let (room, rival) = (Room::on(fixture), fixture.rival());
-    let (mut conn, own) = room.checkout();
+    let (async_fixture, rival) = (AsyncFixture::on(fixture), fixture.rival());
+    let (mut conn, session_id) = async_fixture.checkout();
     thread::scope(|scope| {
-        let section = scope.spawn(|| room.section(&mut conn, || panic!("the lock was not to be had")));
-        fixture.until_waiting(own);
-        meanwhile(own);
+        let section = scope.spawn(|| async_fixture.section(&mut conn, || panic!("the lock was not to be had")));
+        fixture.until_waiting(session_id);
+        meanwhile(session_id);
         joined(section);
     });
-    fixture.free_after(rival);
-    room.serves_after(conn);
+    fixture.release_and_measure(rival);
+    async_fixture.return_and_check_pool(conn);
 }
 
 fn connection_killed_while_waiting(fixture: &Fixture) {
-    while_waiting(fixture, |own| fixture.kill(own));
+    while_waiting(fixture, |session_id| fixture.kill(session_id));
 }
 
 fn query_killed_while_waiting(fixture: &Fixture) {
-    while_waiting(fixture, |own| fixture.kill_query(own));
+    while_waiting(fixture, |session_id| fixture.kill_query(session_id));
 }
 
 pub fn connection_killed(fixture: &Fixture) {
-    let room = Room::on(fixture);
-    let (mut conn, own) = room.checkout();
-    room.section(&mut conn, || {
+    let async_fixture = AsyncFixture::on(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
+    async_fixture.section(&mut conn, || {
         let killed = Instant::now();
-        fixture.kill(own);
-        fixture.free_since(killed);
+        fixture.kill(session_id);
+        fixture.measure_free_since(killed);
     });
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
 }
 
-async fn statement(conn: &mut Conn, seconds: u64) -> Work {
+async fn statement(conn: &mut Conn, seconds: u64) -> WorkResult {
     let query = format!("SELECT COUNT(*) FROM (SELECT 1 AS one) AS t WHERE SLEEP({seconds}) = one");
     sql_query(query).execute(conn).await?;
     Result::Ok(())
 }
 
 fn during_a_statement(fixture: &Fixture, kill: impl FnOnce(u64)) {
-    let room = Room::on(fixture);
-    let (mut conn, own) = room.checkout();
+    let async_fixture = AsyncFixture::on(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
     thread::scope(|scope| {
         let section = scope.spawn(|| {
             let lock = NamedLock::from(fixture.lock());
             let section = lock.section(&mut conn, async |conn| statement(conn, 600).await);
-            room.saw(room.block_on(section));
+            async_fixture.record_outcome(async_fixture.block_on(section));
         });
-        fixture.until_in_state(own, "User sleep");
-        kill(own);
+        fixture.until_in_state(session_id, "User sleep");
+        kill(session_id);
         joined(section);
     });
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
 }
 
 fn connection_killed_during_a_statement(fixture: &Fixture) {
-    during_a_statement(fixture, |own| fixture.kill(own));
+    during_a_statement(fixture, |session_id| fixture.kill(session_id));
 }
 
 fn query_killed_during_a_statement(fixture: &Fixture) {
-    during_a_statement(fixture, |own| fixture.kill_query(own));
+    during_a_statement(fixture, |session_id| fixture.kill_query(session_id));
 }
 
 fn release_killed(fixture: &Fixture, times: u32) -> u32 {
     let interrupting = InterruptingProxy::to(fixture.server.tcp_url());
-    let room = Room::at(fixture, interrupting.url());
-    let (mut conn, _) = room.checkout();
-    room.section(&mut conn, || interrupting.interrupt(times, "RELEASE_LOCK("));
+    let async_fixture = AsyncFixture::at(fixture, interrupting.url());
+    let (mut conn, _) = async_fixture.checkout();
+    async_fixture.section(&mut conn, || interrupting.interrupt(times, "RELEASE_LOCK("));
     let interrupted = interrupting.interrupted();
     interrupting.interrupt(0, "");
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
     interrupted
 }
 
@@ -205,113 +207,113 @@ fn release_killed_beyond_the_bound(fixture: &Fixture) {
     fixture.note(format!("{interrupted} releases were interrupted"));
 }
 
-fn through_a_network(fixture: &Fixture) -> (Proxy, Room<'_>) {
+fn connect_through_proxy(fixture: &Fixture) -> (Proxy, AsyncFixture<'_>) {
     let network = Proxy::to(&fixture.server);
-    let room = Room::at(fixture, network.url());
-    (network, room)
+    let async_fixture = AsyncFixture::at(fixture, network.url());
+    (network, async_fixture)
 }
 
 fn network_partition_then_resumed(fixture: &Fixture) {
-    let (network, room) = through_a_network(fixture);
-    let (mut conn, own) = room.checkout();
+    let (network, async_fixture) = connect_through_proxy(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
     thread::scope(|scope| {
-        let section = scope.spawn(|| room.section(&mut conn, || network.partition()));
+        let section = scope.spawn(|| async_fixture.section(&mut conn, || network.partition()));
         network.until_withheld();
         fixture.check(!section.is_finished(), "the section ended without a response from the server");
-        fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
+        fixture.check(fixture.holder() == Some(session_id), "the session holds the lock no more");
         network.resume();
         joined(section);
     });
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
 }
 
 /// With tokio's clock stopped, time jumps at once to the next moment that a task waits for.
 fn network_partition_for_ever(fixture: &Fixture) {
     let network = Proxy::to(&fixture.server);
-    let room = Room::with_a_clock_to_stop(fixture, network.url());
-    let (mut conn, own) = room.checkout();
+    let async_fixture = AsyncFixture::with_pausable_clock(fixture, network.url());
+    let (mut conn, session_id) = async_fixture.checkout();
     let mut began = None;
-    room.section(&mut conn, || {
+    async_fixture.section(&mut conn, || {
         network.partition();
         tokio::time::pause();
         // Only now: until here, time has passed as on any clock.
         began = Some(tokio::time::Instant::now());
     });
-    let took = room.block_on(async { began.expect("the closure has run").elapsed() });
-    room.block_on(async { tokio::time::resume() });
+    let took = async_fixture.block_on(async { began.expect("the closure has run").elapsed() });
+    async_fixture.block_on(async { tokio::time::resume() });
     let limit = Duration::from_secs(10)..Duration::from_secs(12);
     fixture.check(limit.contains(&took), &format!("given up after {took:.1?}"));
-    fixture.check(fixture.holder() == Some(own), "the session holds the lock no more");
+    fixture.check(fixture.holder() == Some(session_id), "the session holds the lock no more");
     let closed = Instant::now();
     network.close();
-    fixture.free_since(closed);
-    room.serves_after(conn);
+    fixture.measure_free_since(closed);
+    async_fixture.return_and_check_pool(conn);
 }
 
 fn network_reset(fixture: &Fixture) {
-    let (network, room) = through_a_network(fixture);
-    let (mut conn, _) = room.checkout();
-    room.section(&mut conn, || {
+    let (network, async_fixture) = connect_through_proxy(fixture);
+    let (mut conn, _) = async_fixture.checkout();
+    async_fixture.section(&mut conn, || {
         let reset = Instant::now();
         network.reset();
-        fixture.free_since(reset);
+        fixture.measure_free_since(reset);
     });
-    room.free_and_serves(conn);
+    async_fixture.check_lock_and_pool(conn);
 }
 
 fn network_partition_and_dropped(fixture: &Fixture) {
-    let (network, room) = through_a_network(fixture);
-    let (mut conn, own) = room.checkout();
+    let (network, async_fixture) = connect_through_proxy(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
     let silent = || {
-        fixture.holder() == Some(own) && {
+        fixture.holder() == Some(session_id) && {
             network.partition();
             true
         }
     };
-    room.drop_when("the silence", silent, room.pending(&mut conn));
+    async_fixture.drop_when("the silence", silent, async_fixture.pending(&mut conn));
     network.until_withheld();
-    fixture.check(fixture.holder() == Some(own), "the server has heard of it");
+    fixture.check(fixture.holder() == Some(session_id), "the server has heard of it");
     let resumed = Instant::now();
     network.resume();
-    fixture.free_since(resumed);
-    room.serves_after(conn);
+    fixture.measure_free_since(resumed);
+    async_fixture.return_and_check_pool(conn);
 }
 
 pub fn dropped_while_waiting(fixture: &Fixture) {
-    let (room, rival) = (Room::on(fixture), fixture.rival());
-    let (mut conn, own) = room.checkout();
-    room.drop_when("the wait", || fixture.is_waiting(own), room.pending(&mut conn));
-    fixture.free_after(rival);
-    room.serves_after(conn);
-    fixture.until_gone(own);
+    let (async_fixture, rival) = (AsyncFixture::on(fixture), fixture.rival());
+    let (mut conn, session_id) = async_fixture.checkout();
+    async_fixture.drop_when("the wait", || fixture.is_waiting(session_id), async_fixture.pending(&mut conn));
+    fixture.release_and_measure(rival);
+    async_fixture.return_and_check_pool(conn);
+    fixture.until_gone(session_id);
 }
 
 pub fn dropped_in_the_closure(fixture: &Fixture) {
-    let room = Room::on(fixture);
-    let (mut conn, own) = room.checkout();
-    room.drop_when("the closure", || fixture.holder() == Some(own), room.pending(&mut conn));
-    fixture.free_now();
-    room.serves_after(conn);
+    let async_fixture = AsyncFixture::on(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
+    async_fixture.drop_when("the closure", || fixture.holder() == Some(session_id), async_fixture.pending(&mut conn));
+    fixture.measure_free_from_now();
+    async_fixture.return_and_check_pool(conn);
 }
 
 fn dropped_during_a_statement(fixture: &Fixture) {
-    let room = Room::on(fixture);
-    let (mut conn, own) = room.checkout();
+    let async_fixture = AsyncFixture::on(fixture);
+    let (mut conn, session_id) = async_fixture.checkout();
     let lock = NamedLock::from(fixture.lock());
-    let section = lock.section(&mut conn, async |conn| statement(conn, STATEMENT.as_secs()).await);
-    room.drop_when("the statement", || fixture.is_in_state(own, "User sleep"), section);
-    fixture.free_now();
-    room.serves_after(conn);
+    let section = lock.section(&mut conn, async |conn| statement(conn, STATEMENT_DURATION.as_secs()).await);
+    async_fixture.drop_when("the statement", || fixture.is_in_state(session_id, "User sleep"), section);
+    fixture.measure_free_from_now();
+    async_fixture.return_and_check_pool(conn);
 }
 
 fn dropped_in_turn_during_a_statement(fixture: &Fixture) {
-    let room = Room::on(fixture);
-    let (conn, own) = room.checkout();
-    room.block_on(async { drop(conn) });
-    let locks = room.locks();
+    let async_fixture = AsyncFixture::on(fixture);
+    let (conn, session_id) = async_fixture.checkout();
+    async_fixture.block_on(async { drop(conn) });
+    let locks = async_fixture.locks();
     let lock = NamedLock::from(fixture.lock());
     let section = locks.section(&lock, async |conn| statement(conn, 600).await);
-    room.drop_when("the statement", || fixture.is_in_state(own, "User sleep"), section);
-    fixture.free_now();
-    room.serves();
+    async_fixture.drop_when("the statement", || fixture.is_in_state(session_id, "User sleep"), section);
+    fixture.measure_free_from_now();
+    async_fixture.check_pool();
 }

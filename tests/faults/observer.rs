@@ -27,15 +27,15 @@ pub struct Failures {
 struct Observer {
     conn: DbConnection,
     name: String,
-    of: u64,
+    session_id: u64,
     failures: Failures,
 }
 
 impl Failures {
     /// Counts those of this connection, too.
     pub fn watch(&self, conn: &mut Checkout, fixture: &Fixture) {
-        let (name, of, failures) = (fixture.name.clone(), id(conn), self.clone());
-        conn.set_instrumentation(Observer { conn: fixture.connect(), name, of, failures });
+        let (name, session_id, failures) = (fixture.name.clone(), id(conn), self.clone());
+        conn.set_instrumentation(Observer { conn: fixture.connect(), name, session_id, failures });
     }
 
     pub fn all(&self) -> u32 {
@@ -54,7 +54,7 @@ impl Instrumentation for Observer {
             return;
         }
         self.failures.all.fetch_add(1, Ordering::Relaxed);
-        if holder(&mut self.conn, &self.name).expect("IS_USED_LOCK") == Some(self.of) {
+        if holder(&mut self.conn, &self.name).expect("IS_USED_LOCK") == Some(self.session_id) {
             self.failures.held.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -15,9 +15,9 @@ use diesel::{
 };
 
 use crate::{
-    fixture::{Fixture, Work},
-    perform::ON_PURPOSE,
-    scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
+    fixture::{Fixture, WorkResult},
+    runner::ON_PURPOSE,
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
     sql::number,
 };
 
@@ -46,7 +46,7 @@ fn panic_in_the_work(fixture: &Fixture) {
     let pool = fixture.pool();
     let (mut conn, _) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |_| panic_any(ON_PURPOSE));
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn panic_in_a_nested_section(fixture: &Fixture) {
@@ -55,11 +55,11 @@ fn panic_in_a_nested_section(fixture: &Fixture) {
     let inner = diesel_named_lock::NamedLock::new(format!("{}_inner", fixture.name)).expect("a valid name");
     let again = fixture.lock().reentrant();
     fixture.section(&fixture.lock(), &mut conn, |conn| {
-        again.run(conn, |conn| inner.run(conn, |_| -> Work { panic_any(ON_PURPOSE) }))
+        again.run(conn, |conn| inner.run(conn, |_| -> WorkResult { panic_any(ON_PURPOSE) }))
     });
     let query = format!("SELECT IS_FREE_LOCK('{}') AS number", inner.names()[0]);
     fixture.check(number(&mut *fixture.control(), &query) == Some(1), "the inner lock is held");
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn panic_in_a_transaction(fixture: &Fixture) {
@@ -73,7 +73,7 @@ fn panic_in_a_transaction(fixture: &Fixture) {
         })
     });
     fixture.check(fixture.value_in(&table) == Some(0), "what the transaction wrote was not rolled back");
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// Where a hook is called.
@@ -84,13 +84,13 @@ enum Point {
 }
 
 /// Panics at the n-th statement, and at every later one if it is persistent.
-struct Bomb {
+struct PanickingHook {
     point: Point,
     countdown: Arc<AtomicI32>,
     persistent: bool,
 }
 
-impl Instrumentation for Bomb {
+impl Instrumentation for PanickingHook {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         let point = match event {
             InstrumentationEvent::StartQuery { .. } => Point::Start,
@@ -107,28 +107,28 @@ impl Instrumentation for Bomb {
     }
 }
 
-fn with_bombs(fixture: &Fixture, countdown: i32, persistent: bool) {
+fn with_panicking_hook(fixture: &Fixture, countdown: i32, persistent: bool) {
     for point in [Point::Start, Point::Finish] {
         let pool = fixture.pool();
         let (mut conn, _) = fixture.checkout(&pool);
-        conn.set_instrumentation(Bomb { point, countdown: Arc::new(countdown.into()), persistent });
+        conn.set_instrumentation(PanickingHook { point, countdown: Arc::new(countdown.into()), persistent });
         fixture.section(&fixture.lock(), &mut conn, |_| Result::Ok(()));
-        fixture.free_and_serves(conn, &pool);
+        fixture.check_lock_and_pool(conn, &pool);
     }
 }
 
 fn hook_panics_at_the_acquire(fixture: &Fixture) {
-    with_bombs(fixture, 1, false);
+    with_panicking_hook(fixture, 1, false);
 }
 
 fn hook_panics_at_the_release(fixture: &Fixture) {
-    with_bombs(fixture, 2, false);
+    with_panicking_hook(fixture, 2, false);
 }
 
 fn hook_panics_at_every_statement(fixture: &Fixture) {
-    with_bombs(fixture, 1, true);
+    with_panicking_hook(fixture, 1, true);
 }
 
 fn hook_panics_from_the_release_on(fixture: &Fixture) {
-    with_bombs(fixture, 2, true);
+    with_panicking_hook(fixture, 2, true);
 }

@@ -16,7 +16,7 @@ use testkit::{backend::DbConnection, interrupting::InterruptingProxy};
 
 use crate::{
     fixture::{Connections, Fixture, Manager, joined},
-    scenario::{Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, scenario},
     sql::PATIENCE,
 };
 
@@ -46,86 +46,86 @@ pub fn scenarios() -> Vec<Scenario> {
 
 fn pool_of_one_with_a_caller_waiting(fixture: &Fixture) {
     let pool = fixture.pool();
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     thread::scope(|scope| {
-        let next = scope.spawn(|| fixture.serves(&pool));
+        let next = scope.spawn(|| fixture.check_pool(&pool));
         fixture.section(&fixture.lock(), &mut conn, |_| {
-            fixture.kill(own);
-            fixture.until_gone(own);
+            fixture.kill(session_id);
+            fixture.until_gone(session_id);
             Result::Ok(())
         });
-        fixture.free_now();
+        fixture.measure_free_from_now();
         drop(conn);
         joined(next);
     });
 }
 
-fn untested(fixture: &Fixture) -> Connections {
+fn pool_without_checkout_test(fixture: &Fixture) -> Connections {
     let manager = Manager::new(fixture.server.url());
     let pool = Pool::builder().max_size(1).connection_timeout(PATIENCE).test_on_check_out(false).build(manager);
     pool.expect("a pool")
 }
 
 fn untested_killed_during_the_work(fixture: &Fixture) {
-    let pool = untested(fixture);
-    let (mut conn, own) = fixture.checkout(&pool);
+    let pool = pool_without_checkout_test(fixture);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |_| {
-        fixture.kill(own);
-        fixture.until_gone(own);
+        fixture.kill(session_id);
+        fixture.until_gone(session_id);
         Result::Ok(())
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 fn untested_killed_while_waiting(fixture: &Fixture) {
-    let (pool, rival) = (untested(fixture), fixture.rival());
+    let (pool, rival) = (pool_without_checkout_test(fixture), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);
-    fixture.waiting_section(&mut conn, |own| fixture.kill(own));
+    fixture.waiting_section(&mut conn, |session_id| fixture.kill(session_id));
     drop(conn);
-    fixture.free_after(rival);
-    fixture.serves(&pool);
+    fixture.release_and_measure(rival);
+    fixture.check_pool(&pool);
 }
 
 fn untested_killed_in_failing_work(fixture: &Fixture) {
-    let pool = untested(fixture);
-    let (mut conn, own) = fixture.checkout(&pool);
+    let pool = pool_without_checkout_test(fixture);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |conn| {
-        fixture.kill(own);
-        fixture.until_gone(own);
+        fixture.kill(session_id);
+        fixture.until_gone(session_id);
         sql_query("SELECT 1").execute(conn)?;
         Result::Ok(())
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 /// Keeps every connection that the pool removes.
 #[derive(Clone, Default)]
-struct Hoard(Arc<Mutex<Vec<DbConnection>>>);
+struct KeepRemoved(Arc<Mutex<Vec<DbConnection>>>);
 
-impl CustomizeConnection<DbConnection, r2d2::Error> for Hoard {
+impl CustomizeConnection<DbConnection, r2d2::Error> for KeepRemoved {
     fn on_release(&self, conn: DbConnection) {
         self.0.lock().unwrap().push(conn);
     }
 }
 
-impl std::fmt::Debug for Hoard {
+impl std::fmt::Debug for KeepRemoved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Hoard")
+        f.write_str("KeepRemoved")
     }
 }
 
 fn pool_that_keeps_removed_connections(fixture: &Fixture) {
-    let (hoard, proxy) = (Hoard::default(), InterruptingProxy::to(fixture.server.tcp_url()));
-    let pool = Pool::builder().max_size(1).connection_customizer(Box::new(hoard.clone()));
+    let (removed, proxy) = (KeepRemoved::default(), InterruptingProxy::to(fixture.server.tcp_url()));
+    let pool = Pool::builder().max_size(1).connection_customizer(Box::new(removed.clone()));
     let pool = pool.build(Manager::new(proxy.url())).expect("a pool");
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |_| {
         // No release succeeds.
         proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
         Result::Ok(())
     });
     proxy.interrupt(0, "");
-    fixture.free_and_serves(conn, &pool);
-    fixture.check(hoard.0.lock().unwrap().len() == 1, "the connection was not kept");
-    fixture.until_gone(own);
+    fixture.check_lock_and_pool(conn, &pool);
+    fixture.check(removed.0.lock().unwrap().len() == 1, "the connection was not kept");
+    fixture.until_gone(session_id);
 }

@@ -36,41 +36,42 @@ pub fn print(rows: &Mutex<Vec<Row>>) {
     println!();
     for row in rows.iter() {
         for note in row.observed.iter().flat_map(|seen| &seen.notes) {
-            println!("{}: {note}", shown(row.scenario.name));
+            println!("{}: {note}", display_name(row.scenario.name));
         }
     }
     for row in rows.iter().filter(|row| !row.differences.is_empty()) {
-        println!("NOT AS EXPECTED: {}: {}", shown(row.scenario.name), row.differences.join("; "));
+        println!("NOT AS EXPECTED: {}: {}", display_name(row.scenario.name), row.differences.join("; "));
     }
     let right = rows.iter().filter(|row| row.differences.is_empty()).count();
     println!("{right} of {} as expected", rows.len());
 }
 
 fn cells(row: &Row) -> [String; 9] {
-    let Expected { surely, perhaps, free_within, since, .. } = row.scenario.expected;
+    let Expected { required, allowed, free_within, since, .. } = row.scenario.expected;
     let seen = row.observed.as_ref();
     [
-        shown(row.scenario.name),
-        listed(surely) + &if perhaps.is_empty() { String::new() } else { format!(" (or {})", listed(perhaps)) },
+        display_name(row.scenario.name),
+        format_list(required)
+            + &if allowed.is_empty() { String::new() } else { format!(" (or {})", format_list(allowed)) },
         seen.map_or_else(String::new, outcomes),
-        free(free_within),
-        seen.and_then(|seen| seen.free_after).map_or_else(|| "?".into(), free),
+        format_duration(free_within),
+        seen.and_then(|seen| seen.free_after).map_or_else(|| "?".into(), format_duration),
         since.into(),
-        seen.map_or_else(String::new, |seen| listed(&seen.pool)),
+        seen.map_or_else(String::new, |seen| format_list(&seen.pool)),
         format!("{:.1?}", row.took),
         if row.differences.is_empty() { "ok" } else { "NOT OK" }.into(),
     ]
 }
 
-fn shown(name: &str) -> String {
+fn display_name(name: &str) -> String {
     name.replace('_', " ")
 }
 
-fn free(after: Duration) -> String {
+fn format_duration(after: Duration) -> String {
     if after == AT_ONCE { "at once".into() } else { format!("{after:.1?}") }
 }
 
-fn listed<T: Debug>(items: impl IntoIterator<Item = T>) -> String {
+fn format_list<T: Debug>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| format!("{item:?}")).collect::<Vec<_>>().join(", ")
 }
 

@@ -28,21 +28,21 @@ pub struct Scenario {
 #[derive(Debug, Clone)]
 pub struct Expected {
     /// What the caller sees: each of these at least once.
-    pub surely: &'static [Outcome],
+    pub required: &'static [Outcome],
     /// What else it may see.
-    pub perhaps: &'static [Outcome],
+    pub allowed: &'static [Outcome],
     /// For how long at most the lock is not free…
     pub free_within: Duration,
     /// …counted from here.
     pub since: &'static str,
     /// Which connection the pool may serve afterwards, a working one that holds nothing. Empty if there is no pool.
-    pub pool: &'static [Served],
-    pub server: Fate,
+    pub pool: &'static [PoolConnection],
+    pub server: ServerImpact,
 }
 
 /// What becomes of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum ServerImpact {
     /// It serves other scenarios at the same time.
     Unharmed,
     /// It is stopped for a while, and serves no session during that time. All its sessions live on.
@@ -75,7 +75,7 @@ pub enum Outcome {
 
 /// Which connection a pool serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Served {
+pub enum PoolConnection {
     /// The one that went through the fault.
     Kept,
     /// Another one.
@@ -88,27 +88,27 @@ pub struct Observed {
     pub outcomes: BTreeMap<Outcome, u32>,
     /// The longest time until the lock was free.
     pub free_after: Option<Duration>,
-    pub pool: BTreeSet<Served>,
+    pub pool: BTreeSet<PoolConnection>,
     /// What else is worth knowing.
     pub notes: Vec<String>,
     /// What must never be, whatever was expected.
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
 }
 
-/// A scenario that expects its caller to see `surely`, on a server that is unharmed.
-pub fn scenario(name: &'static str, run: fn(&Fixture), surely: &'static [Outcome]) -> Scenario {
-    let (perhaps, pool, server) = (&[][..], &[][..], Fate::Unharmed);
-    let expected = Expected { surely, perhaps, free_within: AT_ONCE, since: "the section's end", pool, server };
+/// A scenario that expects its caller to see `required`, on a server that is unharmed.
+pub fn scenario(name: &'static str, run: fn(&Fixture), required: &'static [Outcome]) -> Scenario {
+    let (allowed, pool, server) = (&[][..], &[][..], ServerImpact::Unharmed);
+    let expected = Expected { required, allowed, free_within: AT_ONCE, since: "the section's end", pool, server };
     Scenario { name, run, kind: Kind::Named, expected }
 }
 
 impl Scenario {
-    pub fn perhaps(mut self, perhaps: &'static [Outcome]) -> Self {
-        self.expected.perhaps = perhaps;
+    pub fn allowed(mut self, allowed: &'static [Outcome]) -> Self {
+        self.expected.allowed = allowed;
         self
     }
 
-    pub fn over(mut self, kind: Kind) -> Self {
+    pub fn with_kind(mut self, kind: Kind) -> Self {
         self.kind = kind;
         self
     }
@@ -123,12 +123,12 @@ impl Scenario {
         self
     }
 
-    pub fn pool(mut self, pool: &'static [Served]) -> Self {
+    pub fn pool(mut self, pool: &'static [PoolConnection]) -> Self {
         self.expected.pool = pool;
         self
     }
 
-    pub fn server(mut self, server: Fate) -> Self {
+    pub fn server(mut self, server: ServerImpact) -> Self {
         self.expected.server = server;
         self
     }
@@ -137,12 +137,12 @@ impl Scenario {
 impl Expected {
     /// Everything in which what was seen is not what was expected.
     pub fn differences(&self, seen: &Observed) -> Vec<String> {
-        let mut differences = seen.wrong.clone();
-        for missing in self.surely.iter().filter(|outcome| !seen.outcomes.contains_key(outcome)) {
+        let mut differences = seen.violations.clone();
+        for missing in self.required.iter().filter(|outcome| !seen.outcomes.contains_key(outcome)) {
             differences.push(format!("{missing:?} was not seen"));
         }
         for other in
-            seen.outcomes.keys().filter(|outcome| !self.surely.iter().chain(self.perhaps).any(|o| o == *outcome))
+            seen.outcomes.keys().filter(|outcome| !self.required.iter().chain(self.allowed).any(|o| o == *outcome))
         {
             differences.push(format!("{other:?} was seen"));
         }

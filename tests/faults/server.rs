@@ -16,13 +16,13 @@ use testkit::{
 
 use crate::{
     fixture::{Checkout, Fixture, joined},
-    scenario::{Fate, Outcome::*, SOON, Scenario, Served::*, scenario},
+    scenario::{Outcome::*, PoolConnection::*, SOON, Scenario, ServerImpact, scenario},
     servers,
     sql::PATIENCE,
 };
 
 /// For how long a server is stopped.
-const STOPPED: Duration = Duration::from_millis(1500);
+const STOP_DURATION: Duration = Duration::from_millis(1500);
 
 /// Of a wait that is to be seen, and then to end while the server is stopped.
 const TIMEOUT: Duration = SOON;
@@ -32,24 +32,24 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("server_killed_while_waiting", server_killed_while_waiting, &[Broken])
             .since("the restart")
             .pool(&[Replaced])
-            .server(Fate::Killed),
+            .server(ServerImpact::Killed),
         scenario("server_killed_during_the_work", server_killed_during_the_work, &[Lost])
             .since("the restart")
             .pool(&[Replaced])
-            .server(Fate::Killed),
+            .server(ServerImpact::Killed),
         // Longer than the section would wait: it learns late that it was in vain.
         scenario("server_stopped_while_waiting", server_stopped_while_waiting, &[Timeout])
             .since("the holder's release")
             .pool(&[Kept])
-            .server(Fate::Stopped),
+            .server(ServerImpact::Stopped),
         scenario("server_stopped_during_the_work", server_stopped_during_the_work, &[Ok])
             .pool(&[Kept])
-            .server(Fate::Stopped),
+            .server(ServerImpact::Stopped),
     ]
 }
 
 /// Plays `section` on a connection to the server, which dies when it says so. Its address then leads to a new one.
-pub fn killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn Fn()) -> Checkout) {
+pub fn with_server_killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn Fn()) -> Checkout) {
     let next = servers::spare();
     let network = Proxy::to(&fixture.server);
     let pool = fixture.pool_at(network.url());
@@ -59,21 +59,21 @@ pub fn killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn Fn()) -> Ch
         kill(&fixture.server);
     });
     fixture.move_to(&next);
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
     drop(pool);
     servers::give_back(Arc::clone(&next));
 }
 
 pub fn server_killed_while_waiting(fixture: &Fixture) {
     let _rival = fixture.rival();
-    killed(fixture, |mut conn, kill| {
+    with_server_killed(fixture, |mut conn, kill| {
         fixture.waiting_section(&mut conn, |_| kill());
         conn
     });
 }
 
 pub fn server_killed_during_the_work(fixture: &Fixture) {
-    killed(fixture, |mut conn, kill| {
+    with_server_killed(fixture, |mut conn, kill| {
         fixture.section(&fixture.lock(), &mut conn, |_| {
             kill();
             Result::Ok(())
@@ -84,21 +84,21 @@ pub fn server_killed_during_the_work(fixture: &Fixture) {
 
 pub fn server_stopped_while_waiting(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
-    let (mut conn, own) = fixture.checkout(&pool);
+    let (mut conn, session_id) = fixture.checkout(&pool);
     let lock = fixture.lock().timeout(TIMEOUT);
     let start = Instant::now();
     thread::scope(|scope| {
         let section = scope.spawn(|| fixture.section(&lock, &mut conn, |_| panic!("the lock was not to be had")));
-        fixture.until_waiting(own);
+        fixture.until_waiting(session_id);
         stop(&fixture.server);
-        thread::sleep((TIMEOUT + STOPPED).saturating_sub(start.elapsed()));
+        thread::sleep((TIMEOUT + STOP_DURATION).saturating_sub(start.elapsed()));
         fixture.check(!section.is_finished(), "the section ended while the server was stopped");
         resume(&fixture.server);
         joined(section);
     });
-    fixture.free_after(rival);
+    fixture.release_and_measure(rival);
     drop(conn);
-    fixture.serves(&pool);
+    fixture.check_pool(&pool);
 }
 
 fn server_stopped_during_the_work(fixture: &Fixture) {
@@ -109,14 +109,14 @@ fn server_stopped_during_the_work(fixture: &Fixture) {
         fixture.section(&fixture.lock(), &mut conn, |_| {
             stop(&fixture.server);
             scope.spawn(|| {
-                thread::sleep(STOPPED);
+                thread::sleep(STOP_DURATION);
                 resume(&fixture.server);
             });
             Result::Ok(())
         });
-        fixture.check(start.elapsed() >= STOPPED, "the section ended while the server was stopped");
+        fixture.check(start.elapsed() >= STOP_DURATION, "the section ended while the server was stopped");
     });
-    fixture.free_and_serves(conn, &pool);
+    fixture.check_lock_and_pool(conn, &pool);
 }
 
 pub fn kill(server: &Server) {

@@ -4,17 +4,17 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use test_server::{Product, Server};
 
-use crate::scenario::Fate;
+use crate::scenario::ServerImpact;
 
 /// Servers that have been through a scenario, or were started for one, and live.
 static SPARE: Mutex<Vec<Arc<Server>>> = Mutex::new(Vec::new());
 
 /// A server for a scenario that has this in store for it.
-pub fn for_fate(fate: Fate) -> Arc<Server> {
+pub fn for_impact(impact: ServerImpact) -> Arc<Server> {
     static UNHARMED: OnceLock<Arc<Server>> = OnceLock::new();
-    match fate {
-        Fate::Unharmed => Arc::clone(UNHARMED.get_or_init(start)),
-        Fate::Stopped | Fate::Killed => spare(),
+    match impact {
+        ServerImpact::Unharmed => Arc::clone(UNHARMED.get_or_init(start)),
+        ServerImpact::Stopped | ServerImpact::Killed => spare(),
     }
 }
 

@@ -31,7 +31,7 @@ fn encrypted_url(database: &Database) -> String {
 }
 
 /// Returns each kind of lock, after a lock that blocks it.
-fn kinds() -> [(NamedLock, NamedLock); 5] {
+fn blockers_and_locks() -> [(NamedLock, NamedLock); 5] {
     let [one, first, second] = ["one", "a", "b"].map(fresh);
     let (permits, shared) = (Permits::new(fresh("p"), 1).unwrap(), || SharedLock::new(fresh("s")).unwrap());
     let (read, written) = (shared(), shared());
@@ -45,7 +45,7 @@ fn kinds() -> [(NamedLock, NamedLock); 5] {
 }
 
 #[tokio::test]
-async fn a_cancelled_waiter_on_a_borrowed_connection_leaves_the_server_whatever_its_timeout() {
+async fn cancelling_a_wait_on_a_borrowed_connection_ends_its_session_for_any_timeout() {
     let (database, mut observer) = (database(), connect());
     let mut cases = vec![(3600 * SECOND, "DO 0"), (Duration::from_millis(3_600_500), "DO 0"), (Duration::MAX, "DO 0")];
     cases.extend(is_mysql().then_some((3600 * SECOND, "SET max_execution_time = 500")));
@@ -53,7 +53,7 @@ async fn a_cancelled_waiter_on_a_borrowed_connection_leaves_the_server_whatever_
     let (cancel, cancelled) = tokio::sync::watch::channel(());
     for (wait, setting) in cases {
         let urls = [database.tcp_url(), encrypted_url(&database)];
-        for (url, (blocker, lock)) in urls.iter().flat_map(|url| kinds().map(|kind| (url, kind))) {
+        for (url, (blocker, lock)) in urls.iter().flat_map(|url| blockers_and_locks().map(|kind| (url, kind))) {
             holders.push(blocker.acquire(establish(server().tcp_url()).await.unwrap()).await.unwrap());
             let (mut conn, mut cancelled) = (establish(url).await.unwrap(), cancelled.clone());
             conn.batch_execute(setting).await.unwrap();
@@ -70,7 +70,7 @@ async fn a_cancelled_waiter_on_a_borrowed_connection_leaves_the_server_whatever_
     until(PATIENCE, "all to wait", || sessions(&mut observer, &database, &waiting) >= long_waits).await;
     cancel.send(()).unwrap();
     let _kept = sections.join_all().await;
-    until(stated(1), "the sessions to end", || sessions(&mut observer, &database, "TRUE") == 0).await;
+    until(with_margin(1), "the sessions to end", || sessions(&mut observer, &database, "TRUE") == 0).await;
 }
 
 /// The default of bb8.
@@ -80,15 +80,15 @@ const CLOSING: u32 = 16;
 
 /// Sends 100 requests a second for each kind of lock, which give up after 100 ms.
 async fn flood<P: ConnectionPool<Db>>(pool: P, database: &Database) {
-    let (locks, kinds, mut observer) = (NamedLockPool::new(pool), kinds(), connect());
+    let (locks, blockers_and_locks, mut observer) = (NamedLockPool::new(pool), blockers_and_locks(), connect());
     let mut holders = Vec::new();
-    for (blocker, _) in &kinds {
+    for (blocker, _) in &blockers_and_locks {
         holders.push(blocker.acquire(establish(server().tcp_url()).await.unwrap()).await.unwrap());
     }
     let (mut requests, mut ticks) = (JoinSet::new(), interval(SECOND / 100));
     for _ in 0..400 {
         ticks.tick().await;
-        for (_, lock) in &kinds {
+        for (_, lock) in &blockers_and_locks {
             let (locks, lock) = (locks.clone(), lock.clone().timeout(PATIENCE));
             requests.spawn(async move { timeout(SECOND / 10, locks.run(&lock, async |_| Outcome::Ok(()))).await });
         }
@@ -96,12 +96,14 @@ async fn flood<P: ConnectionPool<Db>>(pool: P, database: &Database) {
         assert!(waiting <= i64::from(POOL_SIZE + CLOSING), "{waiting} sessions wait");
     }
     assert!(requests.join_all().await.iter().all(Result::is_err));
-    until(stated(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
-    until(stated(2), "the sessions to fit the pool", || sessions(&mut observer, database, "TRUE") <= POOL_SIZE.into())
-        .await;
+    until(with_margin(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
+    until(with_margin(2), "the sessions to fit the pool", || {
+        sessions(&mut observer, database, "TRUE") <= POOL_SIZE.into()
+    })
+    .await;
     drop(holders);
-    for (_, lock) in kinds {
-        locks.run(&lock.timeout(stated(2)), async |_| Outcome::Ok(())).await.unwrap();
+    for (_, lock) in blockers_and_locks {
+        locks.run(&lock.timeout(with_margin(2)), async |_| Outcome::Ok(())).await.unwrap();
     }
 }
 
@@ -139,12 +141,12 @@ async fn mixed_traffic<P: ConnectionPool<Db>>(
     database: &Database,
     rate: u32,
 ) -> (usize, u32) {
-    let (locks, mut observer, mut most) = (NamedLockPool::new(pool), connect(), 0);
-    let request = |name: String, patience| {
+    let (locks, mut observer, mut max_waiting) = (NamedLockPool::new(pool), connect(), 0);
+    let request = |name: String, cancel_after| {
         let locks = locks.clone();
-        async move { timeout(patience, locks.with_named_lock(name, PATIENCE, async |_| Outcome::Ok(()))).await }
+        async move { timeout(cancel_after, locks.with_named_lock(name, PATIENCE, async |_| Outcome::Ok(()))).await }
     };
-    let (mut cancelled, mut slots, mut ticks) = (JoinSet::new(), 0, interval(SECOND / rate));
+    let (mut cancelled, mut max_in_use, mut ticks) = (JoinSet::new(), 0, interval(SECOND / rate));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let start = Instant::now();
     while start.elapsed() < 6 * SECOND {
@@ -153,12 +155,12 @@ async fn mixed_traffic<P: ConnectionPool<Db>>(
         get_lock(&mut observer, &busy, 0);
         cancelled.spawn(request(busy, SECOND * 3 / 10));
         request(fresh("free"), SOON).await.unwrap().unwrap();
-        slots = slots.max(in_use(locks.pool()));
-        most = most.max(sessions(&mut observer, database, WAITING) as u32);
+        max_in_use = max_in_use.max(in_use(locks.pool()));
+        max_waiting = max_waiting.max(sessions(&mut observer, database, WAITING) as u32);
     }
     assert!(cancelled.join_all().await.iter().all(Result::is_err));
-    until(stated(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
-    (slots, most)
+    until(with_margin(2), "the waits to end", || sessions(&mut observer, database, WAITING) == 0).await;
+    (max_in_use, max_waiting)
 }
 
 fn manager(database: &Database, cache: CacheSize) -> AsyncDieselConnectionManager<AsyncDbConnection> {
@@ -188,9 +190,12 @@ async fn mixed_traffic_on_both_pools(cache: CacheSize, rate: u32) -> [(usize, u3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_free_locks_are_served_while_waits_for_others_are_cancelled() {
     for cache in [CacheSize::Unbounded, CacheSize::Disabled] {
-        for (slots, most) in mixed_traffic_on_both_pools(cache, 10).await {
+        for (max_in_use, max_waiting) in mixed_traffic_on_both_pools(cache, 10).await {
             // About three requests wait at a time, and a cancelled one keeps no slot.
-            assert!(slots < 8 && most <= POOL_SIZE + CLOSING, "{cache:?}: {slots} slots, {most} sessions waited");
+            assert!(
+                max_in_use < 8 && max_waiting <= POOL_SIZE + CLOSING,
+                "{cache:?}: {max_in_use} slots, {max_waiting} sessions waited"
+            );
         }
     }
 }
@@ -199,15 +204,15 @@ async fn requests_for_free_locks_are_served_while_waits_for_others_are_cancelled
 async fn a_flood_of_cancelled_requests_for_different_locks_does_not_fill_the_server() {
     for (cache, limit) in [(CacheSize::Unbounded, POOL_SIZE + CLOSING), (CacheSize::Disabled, 2 * POOL_SIZE + CLOSING)]
     {
-        for (_, most) in mixed_traffic_on_both_pools(cache, 60).await {
-            assert!(most <= limit, "{cache:?}: {most} sessions waited");
+        for (_, max_waiting) in mixed_traffic_on_both_pools(cache, 60).await {
+            assert!(max_waiting <= limit, "{cache:?}: {max_waiting} sessions waited");
         }
     }
 }
 
 /// Each request is cancelled before the next one comes, so none finds another in the queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_series_of_cancelled_requests_for_one_lock_leaves_the_pool_to_others() {
+async fn consecutive_cancelled_requests_for_one_lock_do_not_exhaust_the_pool() {
     let (pool, busy) = (bb8_of(server().tcp_url(), POOL_SIZE), fresh("busy"));
     let (locks, _elsewhere) = (NamedLockPool::new(pool.clone()), hold_elsewhere(&busy));
     for _ in 0..200 {
@@ -238,6 +243,10 @@ fn cancelled_waiters_leave_the_lock_free_although_their_runtime_is_idle() {
             locks
         });
         release_lock(&mut elsewhere.conn, &name);
-        assert_eq!(get_lock(&mut observer, &name, stated(1).as_secs() as u32), Some(1), "{cache:?}, {count} waiters");
+        assert_eq!(
+            get_lock(&mut observer, &name, with_margin(1).as_secs() as u32),
+            Some(1),
+            "{cache:?}, {count} waiters"
+        );
     }
 }

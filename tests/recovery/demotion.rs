@@ -85,9 +85,9 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
     drop((bb8.get().await.unwrap(), deadpool.get().await.unwrap()));
     pair.switch_over();
 
-    let tick = |mut conn| job().run(&mut conn, |_| Ok::<_, JobError>(()));
-    [(); 10].map(|()| jobs.get().unwrap()).map(tick).into_iter().for_each(assert_read_only);
-    assert_eq!(tick(jobs.get().unwrap()).unwrap(), JobOutcome::Ran(()));
+    let run_job = |mut conn| job().run(&mut conn, |_| Ok::<_, JobError>(()));
+    [(); 10].map(|()| jobs.get().unwrap()).map(run_job).into_iter().for_each(assert_read_only);
+    assert_eq!(run_job(jobs.get().unwrap()).unwrap(), JobOutcome::Ran(()));
 
     for mut conn in [(); 10].map(|()| tokens.get().unwrap()) {
         let token = conn.with_named_lock("token", SOON, |conn| Outcome::Ok(fence::next_token(conn, "token")));
@@ -108,15 +108,15 @@ async fn a_pooled_connection_on_which_a_write_is_refused_as_read_only_is_replace
 }
 
 #[test]
-fn a_pool_that_ignores_the_mark_of_a_broken_connection_moves_too() {
+fn a_pool_that_reuses_broken_connections_moves_to_the_new_primary() {
     let pair = Pair::new();
     let [jobs, candidates] = [(); 2].map(|()| ignoring_pool(&pair.url("test")));
     let election = LeaderElection::new("leader", move || candidates.get()).unwrap();
     election.campaign(SOON).unwrap().resign().unwrap();
     pair.switch_over();
-    let tick = || job().run(&mut jobs.get().unwrap(), |_| Ok::<_, JobError>(()));
-    assert_read_only(tick());
-    assert_eq!(tick().unwrap(), JobOutcome::Ran(()));
+    let run_job = || job().run(&mut jobs.get().unwrap(), |_| Ok::<_, JobError>(()));
+    assert_read_only(run_job());
+    assert_eq!(run_job().unwrap(), JobOutcome::Ran(()));
     let _leader = election.campaign(SOON).unwrap();
     assert!(pair.is_held_on_the_new_primary("leader"));
 }
@@ -125,15 +125,15 @@ fn a_pool_that_ignores_the_mark_of_a_broken_connection_moves_too() {
 async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
     let pair = Pair::new();
     let mut conn = DbConnection::establish(&pair.url("test")).unwrap();
-    let mut of_task = establish(&pair.url("test")).await.unwrap();
-    let mut tick = async || {
-        let in_task = nonblocking::job::SingletonJob::from(job()).run(&mut of_task, async |_| Ok(())).await;
+    let mut async_conn = establish(&pair.url("test")).await.unwrap();
+    let mut run_job = async || {
+        let in_task = nonblocking::job::SingletonJob::from(job()).run(&mut async_conn, async |_| Ok(())).await;
         [job().run(&mut conn, |_| Ok::<_, JobError>(())), in_task]
     };
     set_read_only(&pair.servers[0], true);
-    [tick().await, tick().await].into_iter().flatten().for_each(assert_read_only);
+    [run_job().await, run_job().await].into_iter().flatten().for_each(assert_read_only);
     set_read_only(&pair.servers[0], false);
-    assert_eq!(tick().await.map(Result::unwrap), [JobOutcome::Ran(()), JobOutcome::Ran(())]);
+    assert_eq!(run_job().await.map(Result::unwrap), [JobOutcome::Ran(()), JobOutcome::Ran(())]);
     conn.with_named_lock_transaction("section", SOON, |_| Outcome::Ok(())).unwrap();
 }
 
@@ -183,12 +183,12 @@ async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary
 
 /// An Aurora writer comes back in this state after a failover.
 #[test]
-fn a_server_that_returns_with_only_innodb_read_only_gets_no_leader() {
+fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     let mut server = start(&[]);
     let election = candidate("aurora", server.url());
     let leader = election.campaign(SOON).unwrap();
     let _ = connect_to(&server).batch_execute("SHUTDOWN");
-    assert!(server.ends_within(PATIENCE) && leader.stepped_down(stated(5)));
+    assert!(server.ends_within(PATIENCE) && leader.stepped_down(with_margin(5)));
     server.start_again_with(&["--innodb-read-only=ON", "--init-file=/dev/null"]).unwrap();
     assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
     assert_read_only(election.campaign(SECOND));
@@ -212,7 +212,7 @@ async fn a_leader_that_was_elected_on_a_replica_steps_down_after_a_promotion_and
     wait_until("a ping of each", || promoted.elapsed() > blocking.silent_for().max(task.silent_for()));
     assert!(blocking.is_leader() && task.is_leader());
     set_read_only(&server, true);
-    until(stated(5), "both to step down", || !blocking.is_leader() && !task.is_leader()).await;
+    until(with_margin(5), "both to step down", || !blocking.is_leader() && !task.is_leader()).await;
 }
 
 #[test]
@@ -244,8 +244,8 @@ async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one(
     let tasks = nonblocking::leadership::LeaderElection::new("async", move || establish(&url)).unwrap();
     let leaders = (blocking.campaign(SOON).unwrap(), tasks.campaign(SOON).await.unwrap());
     pair.switch_over();
-    assert!(leaders.0.stepped_down(stated(5)));
-    timeout(stated(5), leaders.1.stepped_down()).await.unwrap();
+    assert!(leaders.0.stepped_down(with_margin(5)));
+    timeout(with_margin(5), leaders.1.stepped_down()).await.unwrap();
     drop(leaders);
     let _leaders = (blocking.campaign(SOON).unwrap(), tasks.campaign(SOON).await.unwrap());
     assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
@@ -261,20 +261,20 @@ fn a_server_that_was_read_only_all_along_keeps_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_waits_for_the_old_one_never_leads_beside_it() {
+async fn wait_for_old_leader_prevents_two_leaders_at_once() {
     let proxy = Proxy::to(server());
     let (names, pool) = ([fresh("blocking"), fresh("async")], r2d2_of(proxy.url(), 3));
     let candidate = |name: &String| {
         let pool = pool.clone();
         LeaderElection::new(name, move || pool.get()).unwrap()
     };
-    let [old, old_of_task] = names.each_ref().map(|name| candidate(name).campaign(SOON).unwrap());
+    let [old, old_for_async] = names.each_ref().map(|name| candidate(name).campaign(SOON).unwrap());
     // The worst case: the lock is free at once, and no ping can tell the old leader.
     proxy.partition();
-    [&old, &old_of_task].iter().for_each(|leader| kill(leader.connection_id().get()));
+    [&old, &old_for_async].iter().for_each(|leader| kill(leader.connection_id().get()));
     let new = candidate(&names[0]).wait_for_old_leader();
     let leading = in_background(move || (new.campaign(PATIENCE).unwrap().is_leader(), old.is_leader()));
     let new = nonblocking::leadership::LeaderElection::new(&names[1], || establish(server().tcp_url())).unwrap();
-    assert!(new.wait_for_old_leader().campaign(PATIENCE).await.unwrap().is_leader() && !old_of_task.is_leader());
+    assert!(new.wait_for_old_leader().campaign(PATIENCE).await.unwrap().is_leader() && !old_for_async.is_leader());
     assert_eq!(leading.recv_timeout(PATIENCE).unwrap(), (true, false));
 }

@@ -38,7 +38,7 @@ async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConne
 }
 
 #[tokio::test]
-async fn an_async_call_ends_eleven_seconds_after_its_timeout() {
+async fn an_async_call_without_a_response_returns_broken_eleven_seconds_after_its_timeout() {
     let lock = NamedLock::new(fresh("unanswered")).unwrap().timeout(2 * SECOND);
     let permit = nonblocking::permits::Permits::new(fresh("unanswered"), 2).unwrap().permit();
     let several = NamedLock::all_of([fresh("a"), fresh("b")]).unwrap();
@@ -57,7 +57,7 @@ async fn an_async_call_ends_eleven_seconds_after_its_timeout() {
 }
 
 #[tokio::test]
-async fn an_async_job_ends_after_eleven_seconds() {
+async fn an_async_job_without_a_response_returns_broken_within_eleven_seconds() {
     let job = SingletonJob::new(fresh("unanswered")).unwrap().at_most_every(SECOND);
     assert_broken_within(11, async |conn| match job.run(conn, async |_| Ok(())).await {
         Err(JobError::Lock(error)) => Err(error),
@@ -67,7 +67,7 @@ async fn an_async_job_ends_after_eleven_seconds() {
 }
 
 #[tokio::test]
-async fn an_endless_async_wait_outlasts_its_check_of_the_connection() {
+async fn async_wait_forever_keeps_waiting_beyond_41_seconds_on_a_healthy_connection() {
     let name = fresh("endless");
     let (elsewhere, mut conn) = (hold_elsewhere(&name), establish(server().tcp_url()).await.unwrap());
     let lock = NamedLock::new(&name).unwrap().wait_forever();
@@ -78,7 +78,7 @@ async fn an_endless_async_wait_outlasts_its_check_of_the_connection() {
 }
 
 /// The first task hangs in its wait, or in the pool's test of its connection.
-async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
+async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
     let (proxy, name, database) = (Proxy::to(server()), fresh("hung"), testkit::database::database());
     let locks = nonblocking::pool::NamedLockPool::new(pool_of(&url_through(&proxy, &database)));
     let (lock, mut observer) = (NamedLock::new(&name).unwrap(), connect());
@@ -96,7 +96,7 @@ async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P
     // The old server would keep no lock that the new one knows.
     kill(session_id(&mut observer, &database, "TRUE"));
     drop(elsewhere);
-    request(stated(31)).await.unwrap().unwrap();
+    request(with_margin(31)).await.unwrap().unwrap();
     let _ = timeout(SOON, first).await.expect("the first has ended");
 }
 
@@ -104,17 +104,17 @@ async fn serves_the_next_task<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P
 async fn an_async_pool_serves_the_next_task_when_the_first_hangs() {
     let (bb8, deadpool) = (|url: &str| bb8_of(url, 10), |url: &str| deadpool_of(url, 10));
     tokio::join!(
-        serves_the_next_task(bb8, false),
-        serves_the_next_task(bb8, true),
-        serves_the_next_task(deadpool, false),
-        serves_the_next_task(deadpool, true),
-        serves_the_next_task(|url| deadpool_with_timeout(url, NEVER), true),
+        assert_next_task_is_served(bb8, false),
+        assert_next_task_is_served(bb8, true),
+        assert_next_task_is_served(deadpool, false),
+        assert_next_task_is_served(deadpool, true),
+        assert_next_task_is_served(|url| deadpool_with_timeout(url, NEVER), true),
     );
 }
 
 /// Tokio's clock is paused, so the times are exact on any machine.
 #[tokio::test]
-async fn the_checkout_of_deadpool_keeps_its_own_timeout() {
+async fn a_deadpool_checkout_fails_after_the_pools_own_wait_timeout() {
     let pool = deadpool_with_timeout(server().tcp_url(), PATIENCE);
     let _only = pool.get().await.unwrap();
     time::pause();
@@ -124,7 +124,7 @@ async fn the_checkout_of_deadpool_keeps_its_own_timeout() {
 }
 
 #[tokio::test]
-async fn the_checkout_of_deadpool_gets_through_to_a_slow_server() {
+async fn a_deadpool_checkout_succeeds_when_connecting_is_slow() {
     let conn = Arc::new(Mutex::new(Some(establish(server().tcp_url()).await.unwrap())));
     let mut config = ManagerConfig::default();
     config.custom_setup = Box::new(move |_| {
@@ -149,7 +149,7 @@ fn a_thread_whose_checkout_hangs_loses_its_turn_and_never_starts_its_closure() {
     let first = in_background(move || hung.with_named_lock(lock, 2 * SECOND, |_| Outcome::Ok(())));
     proxy.until_withheld();
     let start = Instant::now();
-    locks.with_named_lock(&name, stated(5), |_| Outcome::Ok(())).unwrap();
+    locks.with_named_lock(&name, with_margin(5), |_| Outcome::Ok(())).unwrap();
     wait_until("the first to be overdue", || start.elapsed() > 4 * SECOND);
     proxy.resume();
     let first = first.recv_timeout(PATIENCE).unwrap();
@@ -165,7 +165,7 @@ fn a_thread_whose_release_hangs_loses_its_turn() {
     proxy.partition();
     kill(guard.connection_id().get());
     let first = in_background(move || guard.release());
-    let second = locks.acquire(&lock.timeout(stated(11))).unwrap();
+    let second = locks.acquire(&lock.timeout(with_margin(11))).unwrap();
     proxy.resume();
     assert!(matches!(first.recv_timeout(PATIENCE).unwrap(), Err(NamedLockError::Lost { .. })));
     second.release().unwrap();
@@ -182,13 +182,13 @@ fn a_thread_whose_release_hangs_after_a_panic_loses_its_turn() {
         let _guard = guard;
         panic_on_purpose()
     });
-    locks.acquire(&lock.timeout(stated(11))).unwrap().release().unwrap();
+    locks.acquire(&lock.timeout(with_margin(11))).unwrap().release().unwrap();
 }
 
 /// The first thread gets its turn from a release, and then waits for longer than a release or a checkout may take.
 #[test]
-fn a_thread_that_waits_for_ever_is_not_overtaken() {
-    let overtakes = |waits_on_server: bool| {
+fn a_thread_that_uses_wait_forever_is_not_overtaken() {
+    let assert_not_overtaken = |waits_on_server: bool| {
         let pool = r2d2::Pool::builder()
             .max_size(3)
             .connection_timeout(5 * SECOND)
@@ -205,11 +205,13 @@ fn a_thread_that_waits_for_ever_is_not_overtaken() {
             scope.spawn(|| locks.run(&both, |_| Outcome::Ok(())).unwrap());
             wait_until("the first to queue", || locks.total_waiting() == 1);
             drop(guard);
-            let second = locks.run(&a.clone().timeout(stated(11)), |_| Outcome::Ok(()));
+            let second = locks.run(&a.clone().timeout(with_margin(11)), |_| Outcome::Ok(()));
             assert!(matches!(second, Err(NamedLockError::Timeout { in_checkout: Duration::ZERO, .. })), "{second:?}");
         });
     };
-    thread::scope(|scope| drop([false, true].map(|waits_on_server| scope.spawn(move || overtakes(waits_on_server)))));
+    thread::scope(|scope| {
+        drop([false, true].map(|waits_on_server| scope.spawn(move || assert_not_overtaken(waits_on_server))))
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,8 +228,8 @@ async fn candidates_whose_connections_hang_are_elected_on_new_ones() {
     wait_until("both to wait", || number(&mut leader, &waiting) == Some(2));
     proxy.lead_to(server());
     proxy.partition();
-    timeout(stated(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
-    blocking.recv_timeout(stated(0)).expect("a blocking leader").unwrap();
+    timeout(with_margin(15 + 11), task).await.expect("an async leader").unwrap().unwrap();
+    blocking.recv_timeout(with_margin(0)).expect("a blocking leader").unwrap();
 }
 
 #[test]

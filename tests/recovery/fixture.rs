@@ -16,7 +16,7 @@ pub type Outcome<T = ()> = Result<T, NamedLockError>;
 pub const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a stated time, plus two seconds for a busy machine.
-pub fn stated(seconds: u32) -> Duration {
+pub fn with_margin(seconds: u32) -> Duration {
     (seconds + 2) * SECOND
 }
 

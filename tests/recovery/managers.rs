@@ -26,7 +26,7 @@ impl<M: bb8::ManageConnection> bb8::ManageConnection for NeverBroken<M> {
 }
 
 #[tokio::test]
-async fn after_a_panic_in_an_async_pool() {
+async fn an_async_pool_that_reuses_broken_connections_works_after_a_panic() {
     let manager = NeverBroken(testkit::nonblocking::Manager::new(server().tcp_url()));
     let pool = bb8::Pool::builder().max_size(1).build_unchecked(manager);
     let locks = nonblocking::pool::NamedLockPool::new(pool.clone());

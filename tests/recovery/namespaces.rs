@@ -25,7 +25,7 @@ const SETTINGS: [(&str, &str); 4] =
     [("tcp_retries2", "5"), ("tcp_keepalive_time", "5"), ("tcp_keepalive_intvl", "2"), ("tcp_keepalive_probes", "3")];
 
 #[test]
-fn kernel_settings_bound_a_call_whose_server_vanishes() {
+fn kernel_tcp_settings_limit_how_long_a_call_hangs_when_the_server_vanishes() {
     match env::var("ROLE").as_deref() {
         Ok("client") => client(),
         Ok(_) => relay(),
@@ -50,10 +50,10 @@ fn shell(script: &str) {
 fn client() {
     SETTINGS.iter().for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/{name}"), value).unwrap());
     let mut host = in_new_namespace("host", "-n").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (lines, (say, said)) = (BufReader::new(host.stdout.take().unwrap()).lines(), mpsc::channel());
-    thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| say.send(line)));
-    let hear = |word: &str| while !said.recv_timeout(PATIENCE).expect(word).contains(word) {};
-    hear("listening");
+    let (lines, (sender, receiver)) = (BufReader::new(host.stdout.take().unwrap()).lines(), mpsc::channel());
+    thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let wait_for_line = |word: &str| while !receiver.recv_timeout(PATIENCE).expect(word).contains(word) {};
+    wait_for_line("listening");
     let on_host = |command: &str| shell(&format!("nsenter -t {} -n ip {command}", host.id()));
     shell(&format!("ip link add client type veth peer name host netns {}", host.id()));
     shell("ip address add 192.0.2.1/24 dev client; ip link set client up");
@@ -77,7 +77,7 @@ fn client() {
         let section = runtime.spawn(async move {
             pool.with_named_lock_transaction(lock, SOON, async |conn| conn.batch_execute("DO 1").await).await
         });
-        hear("withheld");
+        wait_for_line("withheld");
         (locks, name, section)
     });
     wait_until("the acknowledgements", || {
@@ -88,10 +88,10 @@ fn client() {
     on_host("address del 192.0.2.2/24 dev host");
     let sends = in_background(move || idle.with_named_lock(fresh("free"), SECOND, |_| Outcome::Ok(())));
     for call in [waits, sends] {
-        let outcome = call.recv_timeout(stated(15));
+        let outcome = call.recv_timeout(with_margin(15));
         assert!(matches!(outcome, Ok(Err(NamedLockError::Broken { .. }))), "{outcome:?}");
     }
-    runtime.block_on(tokio::time::timeout(stated(0), with_keepalive)).unwrap().unwrap().unwrap_err();
+    runtime.block_on(tokio::time::timeout(with_margin(0), with_keepalive)).unwrap().unwrap().unwrap_err();
     assert!(!without.is_finished());
     on_host("address add 192.0.2.2/24 dev host");
     // A new primary would not know the lock.

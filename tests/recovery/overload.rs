@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::fixture::*;
 
 #[tokio::test]
-async fn tasks_that_time_out_together_cost_the_same_each_however_many_they_are() {
+async fn cpu_time_per_task_stays_bounded_when_many_tasks_time_out_together() {
     let locks = nonblocking::pool::NamedLockPool::new(bb8_of(server().tcp_url(), 1));
     let lock = nonblocking::NamedLock::new(fresh("crowd")).unwrap();
     let _held = locks.acquire(&lock).await.unwrap();
@@ -62,7 +62,7 @@ fn a_reader_that_does_not_wait_is_refused_without_a_retry_while_a_writer_waits()
 }
 
 #[test]
-fn a_section_over_very_many_names_keeps_its_deadline() {
+fn a_section_with_very_many_names_times_out_and_leaves_no_lock_held() {
     let (prefix, mut conn) = (fresh("many"), connect());
     let lock = NamedLock::all_of((0..20_000).map(|number| format!("{prefix}:{number}"))).unwrap();
     let error = lock.timeout(SECOND / 100).run(&mut conn, |_| Outcome::Ok(())).unwrap_err();
@@ -109,5 +109,5 @@ fn a_waiter_for_a_permit_whose_host_vanishes_blocks_the_others_for_its_idle_limi
     wait_until("the waiter", || holder(&format!("{name}:permit#wait")).is_some());
     proxy.partition();
     drop(held);
-    permit.timeout(stated(5)).run(&mut connect(), |_| Outcome::Ok(())).unwrap();
+    permit.timeout(with_margin(5)).run(&mut connect(), |_| Outcome::Ok(())).unwrap();
 }

@@ -72,7 +72,7 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
         for _ in 0..LATER {
             scope.spawn(|| drop(quorum.acquire(&lock(&fresh("later"), Duration::ZERO))));
         }
-        let deadline = Instant::now() + stated(2 * IDLE_LIMIT + 4 * ANSWER_WITHIN);
+        let deadline = Instant::now() + with_margin(2 * IDLE_LIMIT + 4 * ANSWER_WITHIN);
         let next =
             names.iter().try_for_each(|name| elsewhere.acquire(&lock(name, deadline - Instant::now())).map(drop));
         resume(&servers[0]);
@@ -84,7 +84,7 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
 }
 
 #[test]
-fn a_healthy_home_with_a_full_pool_is_no_loss() {
+fn the_lock_is_not_lost_when_the_pool_of_a_healthy_home_is_full() {
     let servers = side_by_side(|_| start(&[]));
     let pools = pools(&servers);
     let (quorum, _others) = (quorum_of(&pools), [(); 9].map(|()| pools[0].get().unwrap()));
@@ -93,7 +93,7 @@ fn a_healthy_home_with_a_full_pool_is_no_loss() {
 }
 
 #[test]
-fn pools_that_ignore_the_mark_of_a_broken_connection_work_after_a_panic_and_after_a_lost_node() {
+fn pools_that_reuse_broken_connections_work_after_a_panic_and_after_a_lost_node() {
     let (servers, name) = (side_by_side(|_| start(&[])), fresh("ignored"));
     let pools = servers.each_ref().map(|server| ignoring_pool(server.url()));
     let (quorum, lock) = (quorum_of(&pools), lock(&name, SOON));

@@ -39,7 +39,7 @@ fn lock() -> NamedLock {
 }
 
 #[tokio::test]
-async fn a_job_runs_once_with_a_stall_in_its_middle_and_one_at_its_end() {
+async fn a_job_runs_once_despite_stalls_during_and_after_its_closure() {
     let (proxy, database) = (Arc::new(Proxy::to(server())), database());
     database.connect().run_pending_migrations_locked(MIGRATIONS, SOON).unwrap();
     let mut conn = establish(&url_through(&proxy, &database)).await.unwrap();
@@ -55,7 +55,7 @@ async fn a_job_runs_once_with_a_stall_in_its_middle_and_one_at_its_end() {
 }
 
 #[tokio::test]
-async fn a_guard_survives_while_it_is_watched_and_at_its_release() {
+async fn a_guard_survives_stalls_during_keep_alive_and_release() {
     let (proxy, conn) = connection().await;
     let watched = lock().acquire(conn).await.unwrap().keep_alive(SECOND).await.unwrap();
     stall(&proxy).await.unwrap();
@@ -66,7 +66,7 @@ async fn a_guard_survives_while_it_is_watched_and_at_its_release() {
 }
 
 #[tokio::test]
-async fn a_leader_survives() {
+async fn a_leader_survives_a_stall() {
     let proxy = Arc::new(Proxy::to(server()));
     let url = proxy.url().to_owned();
     let election = LeaderElection::new(fresh("stalled"), move || establish(&url)).unwrap().idle_limit(IDLE_LIMIT);
@@ -77,7 +77,7 @@ async fn a_leader_survives() {
 }
 
 #[tokio::test]
-async fn a_check_in_a_nested_section_of_a_pool_survives() {
+async fn still_holds_in_a_nested_section_of_a_pool_survives_a_stall() {
     let (proxy, inner) = (Arc::new(Proxy::to(server())), fresh("inner"));
     let (locks, lock) = (NamedLockPool::new(bb8_of(proxy.url(), 10)), lock());
     let holds = locks.run(&lock, async |conn| {
@@ -92,7 +92,7 @@ async fn a_check_in_a_nested_section_of_a_pool_survives() {
 
 /// Tokio's clock is paused, so the times are exact on any machine.
 #[tokio::test]
-async fn a_holder_gives_up_after_two_thirds_of_its_idle_limit_and_its_other_connections_after_ten_seconds() {
+async fn a_holder_times_out_after_two_thirds_of_its_idle_limit_and_other_connections_after_ten_seconds() {
     let (proxy, mut conn) = connection().await;
     let mut other = establish(proxy.url()).await.unwrap();
     let outcome = lock().run(&mut conn, async |conn| {

@@ -12,15 +12,15 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Event {
     pub client: Client,
-    pub what: What,
+    pub kind: EventKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum What {
+pub enum EventKind {
     /// The client's own next step.
     Step,
     /// A statement of the client finds this slot free.
-    Find(Lock),
+    FindFreeSlot(Lock),
     /// The client asks for another section inside its section.
     Reenter,
     DeadlinePasses,
@@ -39,74 +39,76 @@ impl Model for Scenario {
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        for client in state.clients().filter(|client| !self.has_idle_twin(state, *client)) {
-            let found = self.free_slots(state, client).into_iter().map(What::Find);
-            let others = [What::Step, What::Reenter, What::DeadlinePasses, What::Interrupt, What::Kill];
-            let may_happen = others.into_iter().filter(|what| self.may_happen(state, client, *what));
-            events.extend(found.chain(may_happen).map(|what| Event { client, what }));
+        for client in state.clients().filter(|client| !self.is_redundant(state, *client)) {
+            let found = self.free_slots(state, client).into_iter().map(EventKind::FindFreeSlot);
+            let others =
+                [EventKind::Step, EventKind::Reenter, EventKind::DeadlinePasses, EventKind::Interrupt, EventKind::Kill];
+            let may_happen = others.into_iter().filter(|kind| self.may_happen(state, client, *kind));
+            events.extend(found.chain(may_happen).map(|kind| Event { client, kind }));
         }
     }
 
-    fn next_state(&self, before: &State, Event { client, what }: Event) -> Option<State> {
+    fn next_state(&self, before: &State, Event { client, kind }: Event) -> Option<State> {
         let mut state = before.clone();
-        match what {
-            What::Step => self.step(&mut state, client),
-            What::Find(slot) => assert!(state.server.try_acquire(client, slot)),
-            What::Reenter => {
+        match kind {
+            EventKind::Step => self.step(&mut state, client),
+            EventKind::FindFreeSlot(slot) => assert!(state.server.try_acquire(client, slot)),
+            EventKind::Reenter => {
                 state.reentries_left -= 1;
                 state.phases[client] = Phase::Reentering;
             }
-            What::DeadlinePasses => {
+            EventKind::DeadlinePasses => {
                 state.server.stop_waiting(client);
                 state.phases[client] = clean(&state, client, End::TimedOut);
             }
-            What::Interrupt => {
+            EventKind::Interrupt => {
                 state.faults_left -= 1;
                 state.server.stop_waiting(client);
                 let interrupted = state.phases[client].statement(self.is_exclusive(client)).unwrap();
                 state.phases[client] = Phase::Querying(interrupted);
             }
-            What::Kill => {
+            EventKind::Kill => {
                 state.faults_left -= 1;
                 state.server.kill(client);
             }
         }
-        state.remember(self, before);
+        state.update_history(self, before);
         (state != *before).then_some(state) // A poll that finds nothing changes nothing.
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        self.claims().into_iter().chain(self.sights()).collect()
+        self.claims().into_iter().chain(self.reachability_checks()).collect()
     }
 }
 
 impl Scenario {
     /// Of clients that are alike and have not asked yet, the first one asks next: it makes no difference which does.
-    fn has_idle_twin(&self, state: &State, client: Client) -> bool {
-        let is_twin = |other: Client| self.clients[other] == self.clients[client] && state.phases[other] == Phase::Idle;
-        state.phases[client] == Phase::Idle && (0..client).any(is_twin)
+    fn is_redundant(&self, state: &State, client: Client) -> bool {
+        let is_identical_and_idle =
+            |other: Client| self.clients[other] == self.clients[client] && state.phases[other] == Phase::Idle;
+        state.phases[client] == Phase::Idle && (0..client).any(is_identical_and_idle)
     }
 
-    fn may_happen(&self, state: &State, client: Client, what: What) -> bool {
+    fn may_happen(&self, state: &State, client: Client, kind: EventKind) -> bool {
         let phase = state.phases[client];
         let is_alive = state.server.is_alive(client);
-        match what {
-            What::Step => true,
-            What::Find(_) => unreachable!("depends on the slots"),
-            What::Reenter => state.reentries_left > 0 && phase == Phase::Working,
-            What::DeadlinePasses => {
+        match kind {
+            EventKind::Step => true,
+            EventKind::FindFreeSlot(_) => unreachable!("depends on the slots"),
+            EventKind::Reenter => state.reentries_left > 0 && phase == Phase::Working,
+            EventKind::DeadlinePasses => {
                 let waits = match phase {
                     Phase::Busy => true,
                     Phase::Queued => state.server.waits_for(client).is_some(),
-                    Phase::Head | Phase::Climbing => !state.has_all_slots(self, client),
+                    Phase::Polling | Phase::AcquiringSlots => !state.has_all_slots(self, client),
                     _ => false,
                 };
                 self.deadlines && is_alive && waits
             }
-            What::Interrupt => {
+            EventKind::Interrupt => {
                 state.faults_left > 0 && is_alive && phase.statement(self.is_exclusive(client)).is_some()
             }
-            What::Kill => state.faults_left > 0 && is_alive && !matches!(phase, Phase::Idle | Phase::Ended(_)),
+            EventKind::Kill => state.faults_left > 0 && is_alive && !matches!(phase, Phase::Idle | Phase::Ended(_)),
         }
     }
 }

@@ -15,7 +15,7 @@ fn prove(scenario: Scenario) {
 }
 
 #[test]
-fn permits_stay_within_their_bound_whatever_is_killed_interrupted_or_late() {
+fn permits_stay_within_their_bound_despite_kills_and_timeouts() {
     prove(Scenario { faults: 2, deadlines: true, ..Scenario::new(2, &[Permits(1); 3]) });
 }
 
@@ -25,17 +25,17 @@ fn a_client_that_wants_several_permits_shares_the_slots_with_those_that_want_one
 }
 
 #[test]
-fn an_exclusive_section_overlaps_no_other_whatever_is_killed_interrupted_or_late() {
+fn an_exclusive_section_overlaps_no_other_despite_kills_and_timeouts() {
     prove(Scenario { faults: 2, deadlines: true, ..Scenario::new(2, &[Permits(1), Permits(1), Exclusive]) });
 }
 
 #[test]
-fn two_exclusive_sections_never_overlap_whatever_is_killed_interrupted_or_late() {
+fn two_exclusive_sections_never_overlap_despite_kills_and_timeouts() {
     prove(Scenario { faults: 1, deadlines: true, ..Scenario::new(2, &[Permits(1), Exclusive, Exclusive]) });
 }
 
 #[test]
-fn every_client_gets_its_turn_and_none_waits_for_ever() {
+fn without_faults_every_client_runs_its_section() {
     prove(Scenario::new(2, &[Permits(1); 4]));
     prove(Scenario::new(2, &[Permits(1), Permits(1), Permits(2), Permits(2)]));
     prove(Scenario::new(2, &[Permits(1), Permits(1), Exclusive, Exclusive]));
@@ -44,7 +44,7 @@ fn every_client_gets_its_turn_and_none_waits_for_ever() {
 }
 
 #[test]
-fn clients_that_never_stop_asking_starve_nobody() {
+fn clients_that_repeat_their_sections_forever_starve_no_other_client() {
     prove(Scenario { endless: true, ..Scenario::new(2, &[Permits(1); 3]) });
     prove(Scenario { endless: true, ..Scenario::new(2, &[Permits(1), Permits(1), Permits(2)]) });
     prove(Scenario { endless: true, ..Scenario::new(2, &[Permits(1), Permits(1), Exclusive]) });

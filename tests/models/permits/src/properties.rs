@@ -29,15 +29,18 @@ impl Scenario {
             Property::always(LIVE_WITHIN_BOUND, |scenario, state| scenario.may_overlap(live_sections(state))),
             Property::always(OK_WITHIN_BOUND, |scenario, state: &State| {
                 let ok = |client: &usize| state.phases[*client] == Phase::Ended(End::Ok);
-                let of_crowd = |crowd: &Vec<usize>| scenario.may_overlap(crowd.iter().copied().filter(ok));
-                state.memory.crowds.iter().all(of_crowd)
+                let is_within_bound =
+                    |overlapping: &Vec<usize>| scenario.may_overlap(overlapping.iter().copied().filter(ok));
+                state.history.overlaps.iter().all(is_within_bound)
             }),
             Property::always(NOTHING_LEAKS, |_, State { server, phases, .. }| {
                 let is_clean = |client| server.last_held(client).or(server.waits_for(client)).is_none();
                 (0..phases.len()).all(|client| !matches!(phases[client], Phase::Ended(_)) || is_clean(client))
             }),
-            Property::always(FIRST_COME_FIRST_SERVED, |_, state: &State| !state.memory.was_overtaken),
-            Property::always(BOUNDED_OVERTAKING, |scenario, state| most_passed(state) < scenario.clients.len()),
+            Property::always(FIRST_COME_FIRST_SERVED, |_, state: &State| !state.history.was_overtaken),
+            Property::always(BOUNDED_OVERTAKING, |scenario, state| {
+                max_grants_since_arrival(state) < scenario.clients.len()
+            }),
         ];
         if !self.endless {
             claims.push(Property::eventually(EVERYBODY_ENDS, |_, state: &State| {
@@ -53,29 +56,31 @@ impl Scenario {
     }
 
     /// Returns what must be reachable. Otherwise, the claims could hold because nothing happens.
-    pub fn sights(&self) -> Vec<Property<Self>> {
-        let mut sights = self.ends();
+    pub fn reachability_checks(&self) -> Vec<Property<Self>> {
+        let mut reachability_checks = self.ends();
         let is_exclusive = |client: usize| self.is_exclusive(client);
         let clients = 0..self.clients.len();
         if clients.clone().any(is_exclusive) {
-            sights.push(Property::sometimes("an exclusive client waits for a permit to end", exclusive_waits));
+            reachability_checks
+                .push(Property::sometimes("an exclusive client waits for a permit to end", exclusive_waits));
         } else if clients.map(|client| self.needs(client)).sum::<usize>() > self.bound {
-            sights.push(Property::sometimes("all slots are in use", all_slots_in_use));
-            sights.push(Property::sometimes("a head waits at a full family", head_waits));
+            reachability_checks.push(Property::sometimes("all slots are in use", all_slots_in_use));
+            reachability_checks.push(Property::sometimes("a head waits at a full family", polls_while_full));
         }
         if self.faults > 0 {
-            sights.push(Property::sometimes("a dead section overlaps its successors", |_, state: &State| {
-                !state.memory.crowds.is_empty()
-            }));
+            reachability_checks
+                .push(Property::sometimes("a dead section overlaps its successors", |_, state: &State| {
+                    !state.history.overlaps.is_empty()
+                }));
         }
         if self.endless {
-            sights.push(Property::sometimes(
+            reachability_checks.push(Property::sometimes(
                 "as many sections begin before a client as there are other clients",
-                |scenario, state: &State| most_passed(state) + 1 == scenario.clients.len(),
+                |scenario, state: &State| max_grants_since_arrival(state) + 1 == scenario.clients.len(),
             ));
         }
         if self.reentries > 0 {
-            sights.push(Property::sometimes(
+            reachability_checks.push(Property::sometimes(
                 "a section continues after a re-entry that was refused",
                 |_, state: &State| {
                     state.reentries_left == 0
@@ -83,7 +88,7 @@ impl Scenario {
                 },
             ));
         }
-        sights
+        reachability_checks
     }
 
     fn ends(&self) -> Vec<Property<Self>> {
@@ -105,8 +110,8 @@ fn live_sections(state: &State) -> impl Iterator<Item = usize> {
     state.in_section().filter(|client| state.server.is_alive(*client))
 }
 
-fn most_passed(state: &State) -> usize {
-    state.memory.line.iter().map(|place| place.passed).max().unwrap_or(0)
+fn max_grants_since_arrival(state: &State) -> usize {
+    state.history.line.iter().map(|waiter| waiter.grants_since_arrival).max().unwrap_or(0)
 }
 
 fn ended(state: &State, end: End) -> bool {
@@ -117,9 +122,10 @@ fn all_slots_in_use(scenario: &Scenario, state: &State) -> bool {
     live_sections(state).map(|client| scenario.needs(client)).sum::<usize>() == scenario.bound
 }
 
-fn head_waits(_: &Scenario, state: &State) -> bool {
+fn polls_while_full(_: &Scenario, state: &State) -> bool {
     let is_full = state.server.slots().all(|slot| !state.server.is_free(slot));
-    is_full && state.clients().any(|client| state.phases[client] == Phase::Head && state.server.slots_held(client) == 0)
+    is_full
+        && state.clients().any(|client| state.phases[client] == Phase::Polling && state.server.slots_held(client) == 0)
 }
 
 fn exclusive_waits(scenario: &Scenario, state: &State) -> bool {

@@ -19,12 +19,12 @@ impl Scenario {
         }
         state.phases[client] = match phase {
             Phase::Idle => self.first_statement(state, client),
-            Phase::Entering | Phase::Head => self.pass(state, client),
+            Phase::Entering | Phase::Polling => self.finish_poll(state, client),
             Phase::Busy => wait_for_turnstile(state, client),
             Phase::Queued if !state.server.holds(client, TURNSTILE) => phase,
-            Phase::Queued if self.is_exclusive(client) => Phase::Climbing,
-            Phase::Queued => Phase::Head,
-            Phase::Climbing => self.climb(state, client),
+            Phase::Queued if self.is_exclusive(client) => Phase::AcquiringSlots,
+            Phase::Queued => Phase::Polling,
+            Phase::AcquiringSlots => self.acquire_next_slot(state, client),
             Phase::Working if self.holds_all(state, client) => Phase::Releasing,
             Phase::Working => clean(state, client, End::Lost),
             Phase::Reentering => self.reenter(state, client),
@@ -39,7 +39,7 @@ impl Scenario {
     /// Returns the slots that ENTER, or a poll of the head, may find free. It may find any of them, because a statement
     /// tries each slot at a moment of its own.
     pub fn free_slots(&self, state: &State, client: Client) -> Vec<Lock> {
-        let tries = matches!(state.phases[client], Phase::Entering | Phase::Head)
+        let tries = matches!(state.phases[client], Phase::Entering | Phase::Polling)
             && state.server.is_alive(client)
             && !state.has_all_slots(self, client);
         self.slots(client).filter(|slot| tries && state.server.is_free(*slot)).collect()
@@ -47,7 +47,7 @@ impl Scenario {
 
     fn first_statement(&self, state: &mut State, client: Client) -> Phase {
         if self.is_exclusive(client) && self.has(Flaw::ExclusiveWithoutTurnstile) {
-            return self.climb(state, client);
+            return self.acquire_next_slot(state, client);
         }
         if self.is_exclusive(client) {
             return wait_for_turnstile(state, client);
@@ -75,24 +75,24 @@ impl Scenario {
     }
 
     /// Runs what ENTER or a poll does after it has tried the slots.
-    fn pass(&self, state: &mut State, client: Client) -> Phase {
+    fn finish_poll(&self, state: &mut State, client: Client) -> Phase {
         let early = usize::from(self.has(Flaw::TurnstileReleasedBeforeLastSlot));
         let may_pass = state.server.slots_held(client) + early >= self.needs(client);
         if may_pass && state.server.holds(client, TURNSTILE) {
             state.server.release(client, TURNSTILE);
             return state.phases[client];
         }
-        if state.has_all_slots(self, client) { Phase::Working } else { Phase::Head }
+        if state.has_all_slots(self, client) { Phase::Working } else { Phase::Polling }
     }
 
-    fn climb(&self, state: &mut State, client: Client) -> Phase {
+    fn acquire_next_slot(&self, state: &mut State, client: Client) -> Phase {
         let next = self.locking_order(client).into_iter().find(|slot| !state.server.holds(client, *slot));
         match next {
             None => return Phase::Working,
             Some(slot) if state.server.waits_for(client).is_none() => state.server.wait(client, slot),
             Some(_) => {}
         }
-        Phase::Climbing
+        Phase::AcquiringSlots
     }
 
     /// Releases the next lock, in the reverse of the locking order, or reads the result if there is none.
@@ -147,7 +147,7 @@ impl Scenario {
     fn after_death(&self, phase: Phase) -> Phase {
         match phase {
             Phase::Reentering | Phase::Querying(Interrupted::Reentry) => Phase::Working,
-            Phase::Working if self.has(Flaw::DeadEndsOk) => Phase::Ended(End::Ok),
+            Phase::Working if self.has(Flaw::DeadSessionEndsOk) => Phase::Ended(End::Ok),
             Phase::Working | Phase::Releasing | Phase::Cleaning(End::Lost) => Phase::Ended(End::Lost),
             Phase::Querying(Interrupted::Release | Interrupted::Cleaning(End::Lost)) => Phase::Ended(End::Lost),
             Phase::Ended(_) => phase,

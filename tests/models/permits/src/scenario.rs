@@ -41,7 +41,7 @@ pub enum Flaw {
     InterruptedReentryReleases,
     /// A section that holds a permit and wants to be exclusive is refused only after it has waited for the turnstile.
     UpgradeWaits,
-    DeadEndsOk,
+    DeadSessionEndsOk,
 }
 
 impl Scenario {

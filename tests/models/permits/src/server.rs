@@ -10,19 +10,19 @@ pub const TURNSTILE: Lock = 0;
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Server {
-    locks: Vec<Users>,
+    locks: Vec<LockState>,
     killed: Vec<bool>,
 }
 
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
-struct Users {
+struct LockState {
     owner: Option<Client>,
     waiters: Vec<Client>,
 }
 
 impl Server {
     pub fn new(slots: usize, clients: usize) -> Self {
-        Self { locks: vec![Users::default(); 1 + slots], killed: vec![false; clients] }
+        Self { locks: vec![LockState::default(); 1 + slots], killed: vec![false; clients] }
     }
 
     /// Runs `GET_LOCK(lock, 0)`.

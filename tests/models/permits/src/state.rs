@@ -13,7 +13,7 @@ pub struct State {
     pub phases: Vec<Phase>,
     pub faults_left: u8,
     pub reentries_left: u8,
-    pub memory: Memory,
+    pub history: History,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -28,9 +28,9 @@ pub enum Phase {
     /// Waits for the turnstile, or holds it and does not know that yet.
     Queued,
     /// Holds the turnstile, and polls for free slots.
-    Head,
+    Polling,
     /// Exclusive: holds the turnstile, and waits for one slot after the other.
-    Climbing,
+    AcquiringSlots,
     /// Runs its section.
     Working,
     /// Runs its section, and in it asks for another one.
@@ -69,26 +69,26 @@ pub enum End {
 
 /// What the locks and the phases alone don't show.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
-pub struct Memory {
+pub struct History {
     /// The clients that came to the turnstile and don't have all their slots yet, in the order in which they came.
-    pub line: Vec<Place>,
+    pub line: Vec<Waiter>,
     /// Whether a client got all its slots before another client that had come earlier.
     pub was_overtaken: bool,
     /// Clients whose sections overlapped, although the bound forbids that. They must not all end as `Ok`.
-    pub crowds: BTreeSet<Vec<Client>>,
+    pub overlaps: BTreeSet<Vec<Client>>,
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-pub struct Place {
+pub struct Waiter {
     pub client: Client,
     /// How many other clients have got all their slots since this one came.
-    pub passed: usize,
+    pub grants_since_arrival: usize,
 }
 
 impl Phase {
     /// Returns whether the client has asked and is not in its section yet.
     pub fn is_before_section(self) -> bool {
-        matches!(self, Self::Entering | Self::Busy | Self::Queued | Self::Head | Self::Climbing)
+        matches!(self, Self::Entering | Self::Busy | Self::Queued | Self::Polling | Self::AcquiringSlots)
     }
 
     pub fn is_section(self) -> bool {
@@ -100,7 +100,7 @@ impl Phase {
         match self {
             Self::Idle | Self::Entering => Some(Interrupted::First),
             Self::Queued if is_exclusive => Some(Interrupted::First),
-            Self::Queued | Self::Head | Self::Climbing => Some(Interrupted::Later),
+            Self::Queued | Self::Polling | Self::AcquiringSlots => Some(Interrupted::Later),
             Self::Reentering => Some(Interrupted::Reentry),
             Self::Releasing => Some(Interrupted::Release),
             Self::Cleaning(end) => Some(Interrupted::Cleaning(end)),
@@ -119,7 +119,7 @@ impl State {
             phases: vec![Phase::Idle; clients],
             faults_left: scenario.faults,
             reentries_left: scenario.reentries,
-            memory: Memory::default(),
+            history: History::default(),
         }
     }
 
@@ -137,39 +137,39 @@ impl State {
     }
 
     /// Remembers what has happened since the state before.
-    pub fn remember(&mut self, scenario: &Scenario, before: &State) {
+    pub fn update_history(&mut self, scenario: &Scenario, before: &State) {
         for client in self.clients() {
             if self.has_all_slots(scenario, client) && !before.has_all_slots(scenario, client) {
-                self.remember_grant(client);
+                self.record_grant(client);
             }
         }
-        let mut line = mem::take(&mut self.memory.line);
-        line.retain(|place| self.is_in_line(scenario, place.client));
+        let mut line = mem::take(&mut self.history.line);
+        line.retain(|waiter| self.is_in_line(scenario, waiter.client));
         for client in self.clients().filter(|client| self.is_in_line(scenario, *client)) {
-            if !line.iter().any(|place| place.client == client) {
-                line.push(Place { client, passed: 0 });
+            if !line.iter().any(|waiter| waiter.client == client) {
+                line.push(Waiter { client, grants_since_arrival: 0 });
             }
         }
-        self.memory.line = line;
+        self.history.line = line;
 
-        let crowd: Vec<Client> = self.in_section().collect();
-        if !scenario.may_overlap(crowd.iter().copied()) {
-            self.memory.crowds.insert(crowd);
+        let overlapping: Vec<Client> = self.in_section().collect();
+        if !scenario.may_overlap(overlapping.iter().copied()) {
+            self.history.overlaps.insert(overlapping);
         }
     }
 
     fn is_in_line(&self, scenario: &Scenario, client: Client) -> bool {
         let phase = self.phases[client];
-        let came = phase.is_before_section() && phase != Phase::Busy;
-        came && self.server.is_alive(client) && !self.has_all_slots(scenario, client)
+        let has_arrived = phase.is_before_section() && phase != Phase::Busy;
+        has_arrived && self.server.is_alive(client) && !self.has_all_slots(scenario, client)
     }
 
-    fn remember_grant(&mut self, client: Client) {
-        let Memory { line, was_overtaken, .. } = &mut self.memory;
+    fn record_grant(&mut self, client: Client) {
+        let History { line, was_overtaken, .. } = &mut self.history;
         *was_overtaken |= line.first().is_some_and(|first| first.client != client);
-        line.retain(|place| place.client != client);
-        for place in line {
-            place.passed += 1;
+        line.retain(|waiter| waiter.client != client);
+        for waiter in line {
+            waiter.grants_since_arrival += 1;
         }
     }
 }

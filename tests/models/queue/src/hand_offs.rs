@@ -4,33 +4,33 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    sync::Deadline::{Never, Passes},
-    world::{
-        Came::{TimedOut, Turn, TurnWithHandOff},
+    harness::{
+        TurnResult::{TimedOut, Turn, TurnWithHandOff},
         explore, join,
     },
+    sync::Deadline::{Expires, Never},
 };
 
 #[test]
-fn a_hand_off_goes_from_hand_to_hand() {
-    let outcomes = explore(|world| {
-        let threads = [(); 2].map(|()| world.spawn(|world| world.section(0, Never)));
-        let mut came = vec![world.section(0, Never)];
-        came.extend(join(threads));
-        came.sort();
-        came
+fn a_hand_off_passes_from_each_owner_to_the_next_waiter() {
+    let outcomes = explore(|harness| {
+        let threads = [(); 2].map(|()| harness.spawn(|harness| harness.section(0, Never)));
+        let mut result = vec![harness.section(0, Never)];
+        result.extend(join(threads));
+        result.sort();
+        result
     });
     let expected = [[Turn, Turn, Turn], [Turn, Turn, TurnWithHandOff], [Turn, TurnWithHandOff, TurnWithHandOff]];
     assert_eq!(outcomes, BTreeSet::from(expected.map(Vec::from)));
 }
 
 #[test]
-fn a_hand_off_comes_back_if_the_next_one_has_left() {
-    let outcomes = explore(|world| {
-        let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
-        let held = world.acquire(0);
-        let next = world.spawn(|world| world.section(0, Passes));
-        (world.hand_off(turn, held), next.join().unwrap())
+fn a_hand_off_returns_to_the_owner_if_the_only_waiter_timed_out() {
+    let outcomes = explore(|harness| {
+        let (turn, _) = harness.queue.enter(&0, Never, true).unwrap();
+        let held = harness.acquire(0);
+        let next = harness.spawn(|harness| harness.section(0, Expires));
+        (harness.hand_off(turn, held), next.join().unwrap())
     });
     let expected = [
         ((false, false), Turn),
@@ -43,13 +43,13 @@ fn a_hand_off_comes_back_if_the_next_one_has_left() {
 }
 
 #[test]
-fn if_the_next_one_has_left_the_hand_off_is_for_the_one_behind() {
-    let outcomes = explore(|world| {
-        let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
-        let held = world.acquire(0);
-        let leaves = world.spawn(|world| world.section(0, Passes));
-        let stays = world.spawn(|world| world.section(0, Never));
-        world.hand_off(turn, held);
+fn a_hand_off_goes_to_the_second_waiter_if_the_first_timed_out() {
+    let outcomes = explore(|harness| {
+        let (turn, _) = harness.queue.enter(&0, Never, true).unwrap();
+        let held = harness.acquire(0);
+        let leaves = harness.spawn(|harness| harness.section(0, Expires));
+        let stays = harness.spawn(|harness| harness.section(0, Never));
+        harness.hand_off(turn, held);
         (leaves.join().unwrap(), stays.join().unwrap())
     });
     let stays = [Turn, TurnWithHandOff];
@@ -58,13 +58,13 @@ fn if_the_next_one_has_left_the_hand_off_is_for_the_one_behind() {
 }
 
 #[test]
-fn who_takes_no_hand_off_gets_the_turn_without() {
-    let outcomes = explore(|world| {
-        let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
-        let held = world.acquire(0);
-        let leaves = world.spawn(|world| world.section(0, Passes));
-        let takes_none = world.spawn(|world| world.lone_section(0, Never));
-        let (_, passed) = world.hand_off(turn, held);
+fn a_waiter_that_accepts_no_hand_off_gets_only_the_turn() {
+    let outcomes = explore(|harness| {
+        let (turn, _) = harness.queue.enter(&0, Never, true).unwrap();
+        let held = harness.acquire(0);
+        let leaves = harness.spawn(|harness| harness.section(0, Expires));
+        let takes_none = harness.spawn(|harness| harness.section_without_hand_off(0, Never));
+        let (_, passed) = harness.hand_off(turn, held);
         (passed, leaves.join().unwrap(), takes_none.join().unwrap())
     });
     let expected = [(false, Turn, Turn), (false, TimedOut, Turn), (true, TurnWithHandOff, Turn)];
@@ -72,13 +72,13 @@ fn who_takes_no_hand_off_gets_the_turn_without() {
 }
 
 #[test]
-fn a_place_that_is_dropped_strands_no_thread_and_passes_its_hand_off_on() {
-    let outcomes = explore(|world| {
-        let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
-        let held = world.acquire(0);
-        let dropped = world.spawn(|world| world.drop_place(0));
-        let stays = world.spawn(|world| world.section(0, Never));
-        world.hand_off(turn, held);
+fn a_dropped_entry_blocks_no_waiter_and_leaks_no_hand_off() {
+    let outcomes = explore(|harness| {
+        let (turn, _) = harness.queue.enter(&0, Never, true).unwrap();
+        let held = harness.acquire(0);
+        let dropped = harness.spawn(|harness| harness.drop_entry(0));
+        let stays = harness.spawn(|harness| harness.section(0, Never));
+        harness.hand_off(turn, held);
         dropped.join().unwrap();
         stays.join().unwrap()
     });
@@ -86,13 +86,13 @@ fn a_place_that_is_dropped_strands_no_thread_and_passes_its_hand_off_on() {
 }
 
 #[test]
-fn a_place_whose_time_is_up_takes_what_has_come_or_leaves_the_line() {
-    let outcomes = explore(|world| {
-        let (turn, _) = world.queue.enter(&0, Never, true).unwrap();
-        let held = world.acquire(0);
-        let times_out = world.spawn(|world| world.time_out(0));
-        let takes_none = world.spawn(|world| world.lone_section(0, Never));
-        world.hand_off(turn, held);
+fn an_entry_that_times_out_either_takes_its_turn_or_leaves_the_line() {
+    let outcomes = explore(|harness| {
+        let (turn, _) = harness.queue.enter(&0, Never, true).unwrap();
+        let held = harness.acquire(0);
+        let times_out = harness.spawn(|harness| harness.time_out(0));
+        let takes_none = harness.spawn(|harness| harness.section_without_hand_off(0, Never));
+        harness.hand_off(turn, held);
         (times_out.join().unwrap(), takes_none.join().unwrap())
     });
     assert_eq!(outcomes, BTreeSet::from([(false, Turn), (true, Turn)]));

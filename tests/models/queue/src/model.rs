@@ -5,10 +5,10 @@
 
 #[path = "../../../../src/queue/group.rs"]
 mod group;
+mod harness;
 #[path = "../../../../src/queue/line.rs"]
 mod queue;
 mod sync;
-mod world;
 
 mod deadlocks;
 mod hand_offs;

@@ -9,12 +9,12 @@ use loom::sync::{
 
 use crate::{
     group::{Group, Member},
-    sync::Deadline::{self, Never, Passes, WakesForNothing},
-    world::explore,
+    harness::explore,
+    sync::Deadline::{self, Expires, Never, SpuriousWakeup},
 };
 
 /// In a thread of its own: whether the lock was held to this section's end.
-fn waits(member: Member<u64>, deadline: Deadline) -> loom::thread::JoinHandle<Option<bool>> {
+fn spawn_wait(member: Member<u64>, deadline: Deadline) -> loom::thread::JoinHandle<Option<bool>> {
     loom::thread::spawn(move || member.wait(deadline))
 }
 
@@ -22,7 +22,7 @@ fn waits(member: Member<u64>, deadline: Deadline) -> loom::thread::JoinHandle<Op
 fn a_response_proves_all_hand_offs_before_it_and_wakes_every_section() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let waiting = [(); 2].map(|()| waits(group.join(), Never));
+        let waiting = [(); 2].map(|()| spawn_wait(group.join(), Never));
         group.prove();
         waiting.map(|section| section.join().unwrap())
     });
@@ -33,11 +33,11 @@ fn a_response_proves_all_hand_offs_before_it_and_wakes_every_section() {
 fn a_hand_off_after_the_last_response_is_never_proven() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let before = waits(group.join(), WakesForNothing);
+        let before = spawn_wait(group.join(), SpuriousWakeup);
         assert_eq!(group.unproven(), 1);
         group.prove();
         assert_eq!(group.unproven(), 0);
-        let after = waits(group.join(), WakesForNothing);
+        let after = spawn_wait(group.join(), SpuriousWakeup);
         drop(group);
         (before.join().unwrap(), after.join().unwrap())
     });
@@ -45,10 +45,10 @@ fn a_hand_off_after_the_last_response_is_never_proven() {
 }
 
 #[test]
-fn a_section_that_has_waited_long_enough_does_not_know_yet() {
+fn a_wait_that_times_out_before_the_proof_returns_none() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let section = waits(group.join(), Passes);
+        let section = spawn_wait(group.join(), Expires);
         group.prove();
         section.join().unwrap()
     });
@@ -57,17 +57,17 @@ fn a_section_that_has_waited_long_enough_does_not_know_yet() {
 
 /// The one that asks on another connection, and the ones before it; not the ones behind, whatever the end of the group.
 #[test]
-fn a_section_that_finds_the_proof_itself_has_it_for_the_ones_before_it() {
+fn a_members_own_proof_covers_earlier_members_but_not_later_ones() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let before = waits(group.join(), Never);
-        let asks = group.join();
-        let behind = waits(group.join(), Never);
-        assert_eq!(*asks.holder(), 7);
-        asks.prove();
+        let before = spawn_wait(group.join(), Never);
+        let querier = group.join();
+        let behind = spawn_wait(group.join(), Never);
+        assert_eq!(*querier.holder(), 7);
+        querier.prove();
         drop(group);
-        let asked = asks.wait(Never);
-        (before.join().unwrap(), asked, behind.join().unwrap())
+        let querier_result = querier.wait(Never);
+        (before.join().unwrap(), querier_result, behind.join().unwrap())
     });
     assert_eq!(outcomes, BTreeSet::from([(Some(true), Some(true), Some(false))]));
 }
@@ -76,25 +76,25 @@ fn a_section_that_finds_the_proof_itself_has_it_for_the_ones_before_it() {
 fn a_response_after_the_end_of_the_group_proves_nothing() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let (asks, behind) = (group.join(), waits(group.join(), Never));
+        let (querier, behind) = (group.join(), spawn_wait(group.join(), Never));
         let ends = loom::thread::spawn(move || drop(group));
-        asks.prove();
+        querier.prove();
         ends.join().unwrap();
-        (asks.wait(Never), behind.join().unwrap())
+        (querier.wait(Never), behind.join().unwrap())
     });
     assert_eq!(outcomes, BTreeSet::from([(Some(true), Some(false)), (Some(false), Some(false))]));
 }
 
 #[test]
-fn a_lock_that_is_not_held_any_more_is_lost_for_every_section_before_and_later() {
+fn a_disproved_lock_is_lost_for_earlier_and_later_members() {
     let outcomes = explore(|_| {
         let group = Group::new(7);
-        let (before, asks) = (waits(group.join(), Never), group.join());
-        asks.disprove();
+        let (before, querier) = (spawn_wait(group.join(), Never), group.join());
+        querier.disprove();
         // It was acquired anew, by hand.
         group.prove();
         let later = group.join();
-        (before.join().unwrap(), asks.wait(Never), later.wait(Never))
+        (before.join().unwrap(), querier.wait(Never), later.wait(Never))
     });
     assert_eq!(outcomes, BTreeSet::from([(Some(false), Some(false), Some(false))]));
 }
@@ -103,27 +103,27 @@ fn a_lock_that_is_not_held_any_more_is_lost_for_every_section_before_and_later()
 fn a_lock_that_is_free_because_it_is_being_released_is_not_lost() {
     let outcomes = explore(|_| {
         let (group, is_free) = (Group::new(7), Arc::new(AtomicBool::new(false)));
-        let (asks, server) = (group.join(), is_free.clone());
-        let asks = loom::thread::spawn(move || {
+        let (querier, server) = (group.join(), is_free.clone());
+        let querier = loom::thread::spawn(move || {
             if server.load(SeqCst) {
-                asks.disprove();
+                querier.disprove();
             }
-            asks.wait(Never)
+            querier.wait(Never)
         });
         group.announce_release();
         is_free.store(true, SeqCst);
         group.end(true);
-        asks.join().unwrap()
+        querier.join().unwrap()
     });
     assert_eq!(outcomes, BTreeSet::from([Some(true)]));
 }
 
 #[test]
-fn a_confirmed_release_proves_all_hand_offs_before_it_and_another_one_none() {
+fn a_release_proves_an_earlier_hand_off_only_if_it_is_confirmed() {
     for was_held in [true, false] {
         let outcomes = explore(move |_| {
             let group = Group::new(7);
-            let section = waits(group.join(), Never);
+            let section = spawn_wait(group.join(), Never);
             group.end(was_held);
             section.join().unwrap()
         });

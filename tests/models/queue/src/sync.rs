@@ -16,13 +16,13 @@ pub(crate) use loom::thread::{ThreadId, current};
 pub(crate) enum Deadline {
     Never,
     /// At any moment: before or after anything that another thread does.
-    Passes,
+    Expires,
     /// Never; but it wakes up once for no reason, as a real one may.
-    WakesForNothing,
+    SpuriousWakeup,
 }
 
 pub(crate) fn has_passed(deadline: Deadline) -> bool {
-    matches!(deadline, Deadline::Passes)
+    matches!(deadline, Deadline::Expires)
 }
 
 pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
@@ -54,54 +54,58 @@ impl<T> DerefMut for MutexGuard<'_, T> {
 }
 
 pub(crate) struct Condvar {
-    notice: loom::sync::Condvar,
+    condvar: loom::sync::Condvar,
     waited: AtomicBool,
 }
 
 impl Condvar {
     pub(crate) fn new() -> Self {
-        Self { notice: loom::sync::Condvar::new(), waited: AtomicBool::new(false) }
+        Self { condvar: loom::sync::Condvar::new(), waited: AtomicBool::new(false) }
     }
 
     pub(crate) fn notify_one(&self) {
-        self.notice.notify_one();
+        self.condvar.notify_one();
     }
 
     pub(crate) fn notify_all(&self) {
-        self.notice.notify_all();
+        self.condvar.notify_all();
     }
 }
 
 loom::lazy_static! {
-    static ref IN_LINE: RefCell<Vec<ThreadId>> = RefCell::new(Vec::new());
+    static ref WAITERS: RefCell<Vec<ThreadId>> = RefCell::new(Vec::new());
 }
 
 /// Which threads have waited in this run, in the order in which they began.
-pub(crate) fn in_line() -> Vec<ThreadId> {
-    IN_LINE.borrow().clone()
+pub(crate) fn waiters_in_order() -> Vec<ThreadId> {
+    WAITERS.borrow().clone()
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     MutexGuard { mutex, guard: mutex.0.lock().expect("loom's mutex is never poisoned") }
 }
 
-pub(crate) fn wait<'m, T>(notice: &Condvar, guard: MutexGuard<'m, T>, deadline: Deadline) -> (MutexGuard<'m, T>, bool) {
-    let again = notice.waited.swap(true, Relaxed);
-    if !again {
-        IN_LINE.borrow_mut().push(current().id());
+pub(crate) fn wait<'m, T>(
+    condvar: &Condvar,
+    guard: MutexGuard<'m, T>,
+    deadline: Deadline,
+) -> (MutexGuard<'m, T>, bool) {
+    let has_waited = condvar.waited.swap(true, Relaxed);
+    if !has_waited {
+        WAITERS.borrow_mut().push(current().id());
     }
     let MutexGuard { mutex, guard } = guard;
     match deadline {
-        Deadline::Passes => {
+        Deadline::Expires => {
             drop(guard);
             (lock(mutex), true)
         }
-        Deadline::WakesForNothing if !again => {
+        Deadline::SpuriousWakeup if !has_waited => {
             drop(guard);
             (lock(mutex), false)
         }
-        Deadline::Never | Deadline::WakesForNothing => {
-            let guard = notice.notice.wait(guard).expect("loom's mutex is never poisoned");
+        Deadline::Never | Deadline::SpuriousWakeup => {
+            let guard = condvar.condvar.wait(guard).expect("loom's mutex is never poisoned");
             (MutexGuard { mutex, guard }, false)
         }
     }

@@ -30,7 +30,8 @@ pub struct Process {
     pub attempts_left: u8,
     /// The nodes that have confirmed their release.
     pub confirmed: NodeSet,
-    /// The clients whose sections overlapped with this one's, as bits. Forgotten if one of the two doesn't end as `Ok`.
+    /// The clients whose sections overlapped with this one's, as bits. Forgotten if one of the two doesn't end as
+    /// `Ok`.
     pub overlapped: u8,
 }
 
@@ -120,7 +121,7 @@ impl Process {
     }
 
     /// Returns whether the client works, and a node that doesn't count may have its lock, or have it soon.
-    pub fn has_newcomer(&self) -> bool {
+    pub fn has_joining_node(&self) -> bool {
         let Some(membership) = &self.membership else { return false };
         let is_known =
             |node: &usize| membership.is_member_or_candidate(*node) || self.links[*node].session != Session::None;
@@ -143,10 +144,10 @@ impl Process {
     /// Flawed: puts a node that doesn't respond behind the others, and asks it once more.
     pub fn put_last(&mut self, node: usize, mut rules: Rules) {
         self.links[node..].rotate_left(1);
-        rules.required = rules.required.map(|place| match place.cmp(&node) {
-            Ordering::Less => place,
+        rules.required = rules.required.map(|index| match index.cmp(&node) {
+            Ordering::Less => index,
             Ordering::Equal => rules.nodes - 1,
-            Ordering::Greater => place - 1,
+            Ordering::Greater => index - 1,
         });
         self.protocol = Protocol::new(rules);
         self.protocol.start();

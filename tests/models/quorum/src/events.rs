@@ -12,31 +12,31 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Event {
-    Client(Client, What),
-    Server(Server, Change),
+    Client(Client, ClientEvent),
+    Server(Server, ServerEvent),
 }
 
 /// Of a client, and of the node at this place in its order.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum What {
+pub enum ClientEvent {
     Start,
     /// The server executes the command. If it is `Connect`, the client hears it at once: nobody else can see the
     /// difference.
     Execute(Command, usize),
-    Hear(Response, usize),
+    Receive(Response, usize),
     DeadlinePasses(usize),
     /// The client gives up the session. If the session is alive and the node can be reached, that is a fault.
-    Out(usize),
+    FailNode(usize),
     /// While the closure runs, another session tries to acquire the node.
     Join(usize),
     /// The client has not heard of the session for too long, but will ask it again.
     FallSilent(usize),
     /// The server responds that the session holds the lock.
     Ping(usize),
-    HearPing(Tick, usize),
+    ReceivePing(Tick, usize),
     /// The closure is over, and has left a transaction open on this node.
     Finish(Option<usize>),
-    Hurry,
+    SkipResponses,
     Kill(usize),
     Die,
     /// Flawed.
@@ -44,11 +44,11 @@ pub enum What {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Change {
+pub enum ServerEvent {
     /// The session of the ghost that has the lock is gone.
-    GhostEnds,
+    DetachedEnds,
     /// A session that was given up acquires the lock.
-    GhostAcquires(Client),
+    DetachedAcquires(Client),
     Restart,
     Crash,
     Swap,
@@ -70,15 +70,15 @@ impl Model for Scenario {
             return;
         }
         for (client, process) in state.clients.iter().enumerate() {
-            let mut may_happen = |what| events.push(Event::Client(client, what));
-            self.of_client(state, process, &mut may_happen);
+            let mut emit = |action| events.push(Event::Client(client, action));
+            self.client_events(state, process, &mut emit);
             for node in process.nodes().filter(|_| process.is_running()) {
-                self.of_order(state, client, node, &mut may_happen);
-                self.of_session(state, process, node, &mut may_happen);
+                self.command_events(state, client, node, &mut emit);
+                self.session_events(state, process, node, &mut emit);
             }
         }
         for server in 0..state.hosts.len() {
-            self.of_server(state, server, &mut |change| events.push(Event::Server(server, change)));
+            self.server_events(state, server, &mut |change| events.push(Event::Server(server, change)));
         }
     }
 
@@ -86,139 +86,139 @@ impl Model for Scenario {
         let mut state = before.clone();
         state.faults_left -= u8::from(self.is_fault(before, event));
         match event {
-            Event::Client(client, what) => self.happen(&mut state, client, what),
-            Event::Server(server, Change::GhostEnds) => state.hosts[server].owner = None,
-            Event::Server(server, Change::GhostAcquires(client)) => state.execute_late(self, server, client),
-            Event::Server(server, Change::Restart) => state.hosts[server].is_down = false,
-            Event::Server(server, Change::Crash) => state.crash(server),
-            Event::Server(server, Change::Swap) => state.swapped = Some(server),
+            Event::Client(client, action) => self.apply(&mut state, client, action),
+            Event::Server(server, ServerEvent::DetachedEnds) => state.hosts[server].owner = None,
+            Event::Server(server, ServerEvent::DetachedAcquires(client)) => state.execute_late(self, server, client),
+            Event::Server(server, ServerEvent::Restart) => state.hosts[server].is_down = false,
+            Event::Server(server, ServerEvent::Crash) => state.crash(server),
+            Event::Server(server, ServerEvent::Swap) => state.swapped = Some(server),
         }
         state.normalise(self);
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        self.claims().into_iter().chain(self.sights()).collect()
+        self.claims().into_iter().chain(self.reachability_checks()).collect()
     }
 }
 
 impl Scenario {
-    fn happen(&self, state: &mut State, client: Client, what: What) {
-        match what {
-            What::Start => state.start(self, client),
-            What::Execute(command, node) => state.execute(self, client, node, command),
-            What::Hear(response, node) => state.hear(self, client, node, response),
-            What::DeadlinePasses(node) => {
+    fn apply(&self, state: &mut State, client: Client, action: ClientEvent) {
+        match action {
+            ClientEvent::Start => state.start(self, client),
+            ClientEvent::Execute(command, node) => state.execute(self, client, node, command),
+            ClientEvent::Receive(response, node) => state.receive(self, client, node, response),
+            ClientEvent::DeadlinePasses(node) => {
                 state.clients[client].links[node].command = Pending::Response(Response::Busy);
             }
-            What::Out(node) => state.out(self, client, node),
-            What::Join(node) => state.join(client, node),
-            What::FallSilent(node) => state.fall_silent(client, node),
-            What::Ping(node) => state.ping(client, node),
-            What::HearPing(sent, node) => state.hear_ping(self, client, node, sent),
-            What::Finish(to_roll_back) => state.finish(self, client, to_roll_back),
-            What::Hurry => state.hurry(self, client),
-            What::Kill(node) => state.kill(client, node),
-            What::Die => state.die(self, client),
-            What::JoinAtTheEnd(node) => state.join_at_the_end(client, node),
+            ClientEvent::FailNode(node) => state.fail_node(self, client, node),
+            ClientEvent::Join(node) => state.join(client, node),
+            ClientEvent::FallSilent(node) => state.fall_silent(client, node),
+            ClientEvent::Ping(node) => state.ping(client, node),
+            ClientEvent::ReceivePing(sent, node) => state.receive_ping(self, client, node, sent),
+            ClientEvent::Finish(to_roll_back) => state.finish(self, client, to_roll_back),
+            ClientEvent::SkipResponses => state.skip_responses(self, client),
+            ClientEvent::Kill(node) => state.kill(client, node),
+            ClientEvent::Die => state.die(self, client),
+            ClientEvent::JoinAtTheEnd(node) => state.join_at_the_end(client, node),
         }
     }
 
-    fn of_client(&self, state: &State, client: &Process, may_happen: &mut impl FnMut(What)) {
+    fn client_events(&self, state: &State, client: &Process, emit: &mut impl FnMut(ClientEvent)) {
         match client.stage {
-            Stage::Paused if client.attempts_left > 0 => may_happen(What::Start),
+            Stage::Paused if client.attempts_left > 0 => emit(ClientEvent::Start),
             Stage::Working => {
-                may_happen(What::Finish(None));
+                emit(ClientEvent::Finish(None));
                 if self.roll_back {
-                    client.held().iter().for_each(|node| may_happen(What::Finish(Some(node))));
+                    client.held().iter().for_each(|node| emit(ClientEvent::Finish(Some(node))));
                 }
             }
-            Stage::Releasing if self.hurry && client.protocol.clone().skip_unneeded_responses().is_some() => {
-                may_happen(What::Hurry)
+            Stage::Releasing if self.skip_responses && client.protocol.clone().skip_unneeded_responses().is_some() => {
+                emit(ClientEvent::SkipResponses)
             }
             _ => {}
         }
         if client.is_running() && self.may_fault(state, Fault::Death) {
-            may_happen(What::Die);
+            emit(ClientEvent::Die);
         }
     }
 
     /// What may become of the command, and of its response.
-    fn of_order(&self, state: &State, client: Client, node: usize, may_happen: &mut impl FnMut(What)) {
+    fn command_events(&self, state: &State, client: Client, node: usize, emit: &mut impl FnMut(ClientEvent)) {
         let process = &state.clients[client];
         let link = process.links[node];
         match link.command {
             Pending::Command(command) if self.is_executable(state, client, link, command) => {
-                may_happen(What::Execute(command, node));
+                emit(ClientEvent::Execute(command, node));
             }
-            Pending::Response(response) => may_happen(What::Hear(response, node)),
-            Pending::Holds(sent) => may_happen(What::HearPing(sent, node)),
+            Pending::Response(response) => emit(ClientEvent::Receive(response, node)),
+            Pending::Holds(sent) => emit(ClientEvent::ReceivePing(sent, node)),
             _ => {}
         }
         if self.deadlines
             && link.command == Pending::Command(Command::Wait)
             && matches!(link.session, Session::Alive(_))
         {
-            may_happen(What::DeadlinePasses(node));
+            emit(ClientEvent::DeadlinePasses(node));
         }
-        if may_be_out(process, node) && (is_out(self, state, link) || self.may_fault(state, Fault::Silence)) {
-            may_happen(What::Out(node));
+        if may_fail_node(process, node) && (is_unusable(self, state, link) || self.may_fault(state, Fault::Silence)) {
+            emit(ClientEvent::FailNode(node));
         }
     }
 
     /// What may become of the session.
-    fn of_session(&self, state: &State, client: &Process, node: usize, may_happen: &mut impl FnMut(What)) {
+    fn session_events(&self, state: &State, client: &Process, node: usize, emit: &mut impl FnMut(ClientEvent)) {
         let link = client.links[node];
         let is_alive = matches!(link.session, Session::Alive(_));
         if is_alive && self.may_fault(state, Fault::Kill) {
-            may_happen(What::Kill(node));
+            emit(ClientEvent::Kill(node));
         }
         // Nobody needs the response unless there is a newcomer.
-        if (is_alive || self.has(Flaw::UnqueriedResponds) && link.session == Session::Dead)
-            && client.has_newcomer()
+        if (is_alive || self.has(Flaw::UnqueriedMemberConfirms) && link.session == Session::Dead)
+            && client.has_joining_node()
             && link.command == Pending::Nothing
         {
-            may_happen(What::Ping(node));
+            emit(ClientEvent::Ping(node));
         }
         let is_member = client.stage == Stage::Working && client.held().contains(node);
         if is_member && self.joins > 0 && self.may_fault(state, Fault::Silence) {
-            may_happen(What::FallSilent(node));
+            emit(ClientEvent::FallSilent(node));
         }
         let may_join = state.joins_left > 0 && !self.is_unreachable(state, link);
         if may_join && client.stage == Stage::Working && link.session == Session::None {
-            may_happen(What::Join(node));
+            emit(ClientEvent::Join(node));
         }
         let is_in_place = link.command == Pending::Command(Command::Release) && link.session == Session::Dead;
         let is_free = state.hosts[state.server_of(link.name)].owner.is_none();
         if self.has(Flaw::JoinsAtTheEnd) && client.stage == Stage::Releasing && may_join && is_in_place && is_free {
-            may_happen(What::JoinAtTheEnd(node));
+            emit(ClientEvent::JoinAtTheEnd(node));
         }
     }
 
-    fn of_server(&self, state: &State, server: Server, may_happen: &mut impl FnMut(Change)) {
+    fn server_events(&self, state: &State, server: Server, emit: &mut impl FnMut(ServerEvent)) {
         let host = state.hosts[server];
-        if host.owner == Some(Owner::Ghost) {
-            may_happen(Change::GhostEnds);
+        if host.owner == Some(Owner::Detached) {
+            emit(ServerEvent::DetachedEnds);
         }
-        for (client, strays) in host.strays.into_iter().enumerate() {
-            if host.owner.is_none() && strays > 0 {
-                may_happen(Change::GhostAcquires(client));
+        for (client, late_acquires) in host.late_acquires.into_iter().enumerate() {
+            if host.owner.is_none() && late_acquires > 0 {
+                emit(ServerEvent::DetachedAcquires(client));
             }
         }
         if host.is_down {
-            may_happen(Change::Restart);
+            emit(ServerEvent::Restart);
         } else if self.may_fault(state, Fault::Crash) {
-            may_happen(Change::Crash);
+            emit(ServerEvent::Crash);
         }
         if self.may_fault(state, Fault::Swap) && state.swapped.is_none() && server < self.servers() {
-            may_happen(Change::Swap);
+            emit(ServerEvent::Swap);
         }
     }
 
     /// A wait is executed when the lock is free.
     fn is_executable(&self, state: &State, client: Client, link: Link, command: Command) -> bool {
         match (command, link.session) {
-            (Command::Connect, _) => !is_out(self, state, link),
+            (Command::Connect, _) => !is_unusable(self, state, link),
             (Command::Wait, Session::Alive(server)) => state.hosts[server].owner.is_none(),
             (_, Session::Alive(_)) => true,
             (Command::Release, Session::Dead) if self.has(Flaw::ReleaseOfAnyLock) => {
@@ -241,16 +241,18 @@ impl Scenario {
 
     fn is_fault(&self, state: &State, event: Event) -> bool {
         match event {
-            Event::Client(client, What::Out(node)) => !is_out(self, state, state.clients[client].links[node]),
-            Event::Client(_, What::FallSilent(_) | What::Kill(_) | What::Die) => true,
-            Event::Server(_, Change::Crash | Change::Swap) => true,
+            Event::Client(client, ClientEvent::FailNode(node)) => {
+                !is_unusable(self, state, state.clients[client].links[node])
+            }
+            Event::Client(_, ClientEvent::FallSilent(_) | ClientEvent::Kill(_) | ClientEvent::Die) => true,
+            Event::Server(_, ServerEvent::Crash | ServerEvent::Swap) => true,
             _ => false,
         }
     }
 }
 
 /// A client learns of a session's end by a command, or by its pings while it holds the lock.
-fn may_be_out(client: &Process, node: usize) -> bool {
+fn may_fail_node(client: &Process, node: usize) -> bool {
     let link = client.links[node];
     match link.command {
         Pending::Nothing if link.session == Session::None => false,
@@ -260,7 +262,7 @@ fn may_be_out(client: &Process, node: usize) -> bool {
 }
 
 /// Returns whether there is no session, and can't be one.
-fn is_out(scenario: &Scenario, state: &State, link: Link) -> bool {
+fn is_unusable(scenario: &Scenario, state: &State, link: Link) -> bool {
     match link.command {
         Pending::Command(Command::Connect) => scenario.is_unreachable(state, link),
         _ => !matches!(link.session, Session::Alive(_)),

@@ -29,17 +29,17 @@ impl State {
 
     pub fn die(&mut self, scenario: &Scenario, client: Client) {
         for node in self.clients[client].nodes() {
-            self.give_up(client, node);
+            self.detach(client, node);
         }
         self.end(scenario, client, Stage::Ended(End::Died));
     }
 
     /// The client doesn't know what becomes of the session, of its lock, or of the command that was on its way.
-    pub fn give_up(&mut self, client: Client, node: usize) {
+    pub fn detach(&mut self, client: Client, node: usize) {
         let link = &mut self.clients[client].links[node];
         let may_still_acquire = matches!(link.command, Pending::Command(Command::Acquire | Command::Wait));
         if let Session::Alive(server) = link.session {
-            self.hosts[server].give_up(client, may_still_acquire);
+            self.hosts[server].detach(client, may_still_acquire);
         }
         (link.session, link.command) = (Session::None, Pending::Nothing);
     }
@@ -47,15 +47,15 @@ impl State {
     /// A command of a session that was given up is executed after all.
     pub fn execute_late(&mut self, scenario: &Scenario, server: Server, client: Client) {
         let host = &mut self.hosts[server];
-        host.strays[client] -= 1;
-        host.owner = Some(Owner::Ghost);
-        if scenario.has(Flaw::GrantIsAResponse) {
+        host.late_acquires[client] -= 1;
+        host.owner = Some(Owner::Detached);
+        if scenario.has(Flaw::GrantConfirmsMember) {
             let of_server = |node: &usize| self.clients[client].links[*node].name == server;
             self.clients[client]
                 .nodes()
                 .find(of_server)
                 .into_iter()
-                .for_each(|node| self.hear_response(client, node, None));
+                .for_each(|node| self.receive_confirmation(client, node, None));
         }
     }
 }

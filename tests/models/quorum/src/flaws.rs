@@ -12,7 +12,7 @@ use crate::{
 /// Panics unless the checker finds a run that breaks the claim.
 pub fn refute(claim: &'static str, scenario: Scenario) {
     let when = HasDiscoveries::AnyOf(BTreeSet::from([claim]));
-    let scenario = Scenario { keeps_numbers: true, ..scenario };
+    let scenario = Scenario { keeps_client_order: true, ..scenario };
     let checker = scenario.clone().checker().finish_when(when).spawn_bfs().join();
     let found = checker.assert_any_discovery(claim);
     let (states, events) = (checker.unique_state_count(), found.into_actions());
@@ -40,18 +40,18 @@ fn a_release_of_another_sessions_lock_confirms_nothing() {
 
 #[test]
 fn a_release_that_gets_no_response_confirms_nothing() {
-    let flaw = Some(Flaw::OutIsReleased);
+    let flaw = Some(Flaw::NoResponseConfirmsRelease);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn a_majority_at_the_grant_says_nothing_about_the_end() {
+fn a_majority_at_the_grant_is_not_enough_for_ok() {
     let flaw = Some(Flaw::DecidedAtGrant);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn clients_with_orders_of_their_own_deadlock() {
+fn clients_with_different_node_orders_deadlock() {
     for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario::of(vec![vec![0, 1, 2, 3], vec![3, 2, 1, 0]]));
         refute(claim, Scenario::of(vec![vec![0, 1, 2], vec![1, 2, 0], vec![2, 0, 1]]));
@@ -59,7 +59,7 @@ fn clients_with_orders_of_their_own_deadlock() {
 }
 
 #[test]
-fn a_client_that_comes_back_to_a_node_that_was_out_deadlocks() {
+fn retrying_a_failed_node_in_the_same_attempt_deadlocks() {
     let flaw = Some(Flaw::SkippedComesLast);
     for claim in [NO_DEADLOCK, EVERYBODY_ENDS] {
         refute(claim, Scenario { flaw, faults: 2, kinds: &[Crash, Silence], ..Scenario::new(2, 3) });
@@ -68,27 +68,27 @@ fn a_client_that_comes_back_to_a_node_that_was_out_deadlocks() {
 }
 
 #[test]
-fn a_node_that_is_acquired_in_a_section_proves_nothing_by_itself() {
-    for flaw in [Flaw::NewcomerCounts, Flaw::OldResponsesProve, Flaw::JoinsAtTheEnd].map(Some) {
+fn counting_an_unconfirmed_candidate_lets_sections_overlap() {
+    for flaw in [Flaw::CandidateCountsAtOnce, Flaw::OldResponsesProve, Flaw::JoinsAtTheEnd].map(Some) {
         refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill], joins: 1, ..Scenario::new(2, 3) });
     }
 }
 
 /// The session of a node that was out acquires the lock after all, while another session with the node is a member.
 #[test]
-fn a_grant_is_no_response_that_the_members_session_holds_the_lock() {
-    let flaw = Some(Flaw::GrantIsAResponse);
+fn treating_a_grant_as_a_members_confirmation_lets_sections_overlap() {
+    let flaw = Some(Flaw::GrantConfirmsMember);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill, Silence], joins: 1, ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn a_member_that_could_not_be_queried_has_not_responded() {
-    let flaw = Some(Flaw::UnqueriedResponds);
+fn treating_a_failed_query_as_a_confirmation_lets_sections_overlap() {
+    let flaw = Some(Flaw::UnqueriedMemberConfirms);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Kill], joins: 1, ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn a_node_that_is_another_server_now_does_not_count() {
+fn counting_a_node_whose_server_was_swapped_lets_sections_overlap() {
     let flaw = Some(Flaw::AnyServerIsTheNode);
     refute(NO_OVERLAP, Scenario { flaw, faults: 2, kinds: &[Silence, Swap], ..Scenario::new(2, 3) });
 }

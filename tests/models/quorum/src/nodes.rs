@@ -14,7 +14,7 @@ fn change(from: &[Server], to: &[Server]) -> Scenario {
 }
 
 #[test]
-fn a_node_may_be_added_and_one_may_be_removed() {
+fn adding_or_removing_one_node_is_safe() {
     for scenario in [change(&[0, 1, 2], &[0, 1, 2, 3]), change(&[0, 1, 2, 3], &[1, 2, 3])] {
         prove(scenario.clone());
         prove(Scenario { faults: 2, kinds: &[Silence], ..scenario });
@@ -22,24 +22,24 @@ fn a_node_may_be_added_and_one_may_be_removed() {
 }
 
 #[test]
-fn a_node_may_not_be_replaced_at_once() {
+fn replacing_one_of_three_nodes_in_one_step_is_unsafe() {
     refute(NO_OVERLAP, change(&[0, 1, 2], &[1, 2, 3]));
     refute(NO_OVERLAP, Scenario { faults: 1, ..change(&[0, 1, 2], &[0, 1, 3]) });
 }
 
 #[test]
-fn two_nodes_may_not_be_added_at_once() {
+fn adding_two_nodes_in_one_step_is_unsafe() {
     refute(NO_OVERLAP, Scenario { faults: 1, ..change(&[0, 1, 2], &[0, 1, 2, 3, 4]) });
 }
 
 /// The majority of an even number has one node to spare.
 #[test]
-fn one_of_four_nodes_may_be_replaced_at_once() {
+fn replacing_one_of_four_nodes_in_one_step_is_safe() {
     prove(change(&[0, 1, 2, 3], &[1, 2, 3, 4]));
     prove(Scenario { faults: 1, ..change(&[0, 1, 2, 3], &[0, 1, 2, 4]) });
 }
 
 #[test]
-fn a_node_may_be_replaced_at_once_beside_one_that_all_clients_require() {
+fn replacing_a_node_in_one_step_is_safe_if_all_clients_require_the_same_other_node() {
     prove(Scenario { required: Some(0), faults: 2, ..change(&[0, 1, 2], &[0, 1, 3]) });
 }

@@ -15,51 +15,64 @@ pub fn prove(scenario: Scenario) {
 }
 
 #[test]
-fn without_a_fault_every_client_gets_its_section_with_all_nodes() {
+fn without_faults_every_client_runs_its_section_unless_it_times_out() {
     prove(Scenario::new(2, 3));
     prove(Scenario::new(2, 4));
     prove(Scenario::new(3, 4));
-    prove(Scenario { hurry: true, roll_back: true, ..Scenario::new(3, 3) });
+    prove(Scenario { skip_responses: true, roll_back: true, ..Scenario::new(3, 3) });
     prove(Scenario { deadlines: true, ..Scenario::new(3, 3) });
 }
 
 #[test]
-fn two_clients_exclude_each_other_and_none_waits_for_ever_whatever_happens_to_three_nodes() {
+fn two_clients_on_three_nodes_exclude_each_other_and_finish_despite_faults() {
     prove(Scenario { faults: 4, ..Scenario::new(2, 3) });
-    prove(Scenario { faults: 2, deadlines: true, hurry: true, ..Scenario::new(2, 3) });
+    prove(Scenario { faults: 2, deadlines: true, skip_responses: true, ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn an_attempt_begins_anew_whatever_the_one_before_has_left_behind() {
-    prove(Scenario { attempts: 2, faults: 2, deadlines: true, hurry: true, roll_back: true, ..Scenario::new(2, 3) });
+fn a_second_attempt_is_safe_whatever_the_first_left_behind() {
+    prove(Scenario {
+        attempts: 2,
+        faults: 2,
+        deadlines: true,
+        skip_responses: true,
+        roll_back: true,
+        ..Scenario::new(2, 3)
+    });
 }
 
 #[test]
-fn of_four_nodes_three_are_needed() {
-    prove(Scenario { faults: 2, kinds: &[Crash, Silence], hurry: true, ..Scenario::new(2, 4) });
+fn a_section_on_four_nodes_needs_three() {
+    prove(Scenario { faults: 2, kinds: &[Crash, Silence], skip_responses: true, ..Scenario::new(2, 4) });
 }
 
 #[test]
 fn a_required_node_is_held_by_every_section() {
     for required in 0..3 {
-        prove(Scenario { required: Some(required), faults: 2, hurry: true, roll_back: true, ..Scenario::new(2, 3) });
+        prove(Scenario {
+            required: Some(required),
+            faults: 2,
+            skip_responses: true,
+            roll_back: true,
+            ..Scenario::new(2, 3)
+        });
     }
     prove(Scenario { required: Some(1), faults: 1, ..Scenario::new(2, 4) });
 }
 
 #[test]
 fn three_clients_exclude_each_other() {
-    prove(Scenario { faults: 1, hurry: true, ..Scenario::new(3, 3) });
+    prove(Scenario { faults: 1, skip_responses: true, ..Scenario::new(3, 3) });
     prove(Scenario { faults: 2, kinds: &[Kill], ..Scenario::new(3, 3) });
 }
 
 #[test]
-fn a_node_that_is_acquired_in_a_section_counts_once_a_majority_has_confirmed_since() {
+fn a_candidate_safely_becomes_a_member_once_a_majority_has_confirmed() {
     prove(Scenario { faults: 2, joins: 1, ..Scenario::new(2, 3) });
     prove(Scenario { faults: 2, kinds: &[Kill, Silence], joins: 2, ..Scenario::new(2, 3) });
 }
 
 #[test]
-fn a_node_whose_name_leads_to_another_server_is_out() {
+fn sections_stay_exclusive_when_a_nodes_server_is_swapped() {
     prove(Scenario { faults: 2, kinds: &[Crash, Silence, Swap], ..Scenario::new(2, 3) });
 }

@@ -18,7 +18,7 @@ pub const OK_IS_CONFIRMED: &str =
 pub const ONE_WITH_REQUIRED: &str = "of the sections whose session with the required node is alive, one runs at a time";
 pub const NOTHING_HELD: &str = "a client that has ended, or pauses, owns no lock and awaits no response";
 pub const HELD_IS_OWNED: &str = "what a client counts as held is owned by its session, unless that is dead";
-pub const OUT_IS_OUT: &str = "a node that was out is not used again in the attempt";
+pub const FAILED_NODE_STAYS_EXCLUDED: &str = "a node that was out is not used again in the attempt";
 pub const NO_DEADLOCK: &str = "clients don't deadlock";
 pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
@@ -36,10 +36,10 @@ impl Scenario {
             Claim::always(OK_IS_CONFIRMED, |scenario, state| {
                 !any(state, |client| is_ok(client) && !is_enough(scenario, client))
             }),
-            Claim::always(NOTHING_HELD, |_, state| state.numbers().all(|client| is_clean(state, client))),
-            Claim::always(HELD_IS_OWNED, |_, state| state.numbers().all(|client| owns_held(state, client))),
-            Claim::always(OUT_IS_OUT, |_, state| state.clients.iter().all(orders_go_to_sessions)),
-            Claim::always(NO_DEADLOCK, |_, state| state.numbers().all(|client| !is_in_deadlock(state, client))),
+            Claim::always(NOTHING_HELD, |_, state| state.client_indices().all(|client| is_clean(state, client))),
+            Claim::always(HELD_IS_OWNED, |_, state| state.client_indices().all(|client| owns_held(state, client))),
+            Claim::always(FAILED_NODE_STAYS_EXCLUDED, |_, state| state.clients.iter().all(acquires_have_sessions)),
+            Claim::always(NO_DEADLOCK, |_, state| state.client_indices().all(|client| !is_in_deadlock(state, client))),
             Claim::eventually(EVERYBODY_ENDS, |_, state| state.is_over()),
         ];
         if self.required.is_some() {
@@ -50,38 +50,40 @@ impl Scenario {
         if self.faults == 0 && !self.deadlines {
             claims.push(Claim::eventually(EVERYBODY_OK, all_ok));
         }
-        if self.faults == 0 && !self.hurry && self.clients_are_alike() {
+        if self.faults == 0 && !self.skip_responses && self.clients_are_alike() {
             claims.push(Claim::always(ALL_CONFIRMED, |_, state| !any(state, ends_without_a_node)));
         }
         claims
     }
 
     /// Returns what must be reachable. Otherwise, the claims could hold because nothing happens.
-    pub fn sights(&self) -> Vec<Claim> {
-        let mut sights = vec![Claim::sometimes("all clients end as Ok, one after the other", all_ok)];
+    pub fn reachability_checks(&self) -> Vec<Claim> {
+        let mut reachability_checks = vec![Claim::sometimes("all clients end as Ok, one after the other", all_ok)];
         if self.deadlines {
-            sights.push(Claim::sometimes("a client times out", |_, state| ended(state, End::TimedOut)));
+            reachability_checks.push(Claim::sometimes("a client times out", |_, state| ended(state, End::TimedOut)));
         }
-        if self.hurry {
-            sights.push(Claim::sometimes("a section hurries", |_, state| any(state, hurries)));
+        if self.skip_responses {
+            reachability_checks
+                .push(Claim::sometimes("a section hurries", |_, state| any(state, has_skipped_responses)));
         }
         if self.joins > 0 {
-            sights.push(Claim::sometimes("a section ends as Ok with a node that joined in it", |_, state| {
-                any(state, |client| is_ok(client) && client.has_joined)
-            }));
+            reachability_checks
+                .push(Claim::sometimes("a section ends as Ok with a node that joined in it", |_, state| {
+                    any(state, |client| is_ok(client) && client.has_joined)
+                }));
         }
         if self.is_contended() {
-            sights.push(Claim::sometimes("a client waits while it holds a lower node", |_, state| {
+            reachability_checks.push(Claim::sometimes("a client waits while it holds a lower node", |_, state| {
                 any(state, waits_holding)
             }));
         }
         if self.is_contended() && (self.required == Some(1) || self.clients[0].len() > 3) {
-            sights.push(Claim::sometimes("a client backs off", |_, state| any(state, backs_off)));
+            reachability_checks.push(Claim::sometimes("a client backs off", |_, state| any(state, backs_off)));
         }
         if self.faults > 0 {
-            sights.extend(self.sights_of_faults());
+            reachability_checks.extend(self.reachability_checks_for_faults());
         }
-        sights
+        reachability_checks
     }
 
     /// Returns whether a client may find nodes busy although it holds its first one. Otherwise, all clients queue on
@@ -91,31 +93,33 @@ impl Scenario {
         self.faults > 1 && self.required != Some(0) || self.clients.iter().any(|nodes| nodes[0] != first)
     }
 
-    fn sights_of_faults(&self) -> Vec<Claim> {
-        let mut sights = vec![
+    fn reachability_checks_for_faults(&self) -> Vec<Claim> {
+        let mut reachability_checks = vec![
             Claim::sometimes("a section ends as Ok without one of its nodes", |_, state| {
                 any(state, ends_without_a_node)
             }),
             Claim::sometimes("a section ends as Lost", |_, state| ended(state, End::Lost)),
         ];
         if self.faults > 1 {
-            sights.push(Claim::sometimes("a client pauses", |_, state| {
+            reachability_checks.push(Claim::sometimes("a client pauses", |_, state| {
                 any(state, |client| client.stage == Stage::Paused)
             }));
-            sights.push(Claim::sometimes("sections overlap", |_, state| any(state, |client| client.overlapped != 0)));
+            reachability_checks
+                .push(Claim::sometimes("sections overlap", |_, state| any(state, |client| client.overlapped != 0)));
         }
         if self.kinds.contains(&Fault::Death) {
-            sights.push(Claim::sometimes("a client dies", |_, state| ended(state, End::Died)));
+            reachability_checks.push(Claim::sometimes("a client dies", |_, state| ended(state, End::Died)));
         }
         if self.kinds.contains(&Fault::Swap) {
-            sights.push(Claim::sometimes("a name leads to another server", |_, state| state.swapped.is_some()));
+            reachability_checks
+                .push(Claim::sometimes("a name leads to another server", |_, state| state.swapped.is_some()));
         }
-        sights
+        reachability_checks
     }
 }
 
 impl State {
-    fn numbers(&self) -> std::ops::Range<Client> {
+    fn client_indices(&self) -> std::ops::Range<Client> {
         0..self.clients.len()
     }
 
@@ -134,8 +138,8 @@ impl State {
     }
 }
 
-fn any(state: &State, what: impl Fn(&Process) -> bool) -> bool {
-    state.clients.iter().any(what)
+fn any(state: &State, predicate: impl Fn(&Process) -> bool) -> bool {
+    state.clients.iter().any(predicate)
 }
 
 fn ended(state: &State, end: End) -> bool {
@@ -185,7 +189,7 @@ fn owns_held(state: &State, client: Client) -> bool {
     })
 }
 
-fn orders_go_to_sessions(client: &Process) -> bool {
+fn acquires_have_sessions(client: &Process) -> bool {
     client.links.iter().all(|link| match link.command {
         Pending::Command(Command::Acquire | Command::Wait) => link.session != Session::None,
         _ => true,
@@ -194,11 +198,11 @@ fn orders_go_to_sessions(client: &Process) -> bool {
 
 fn is_in_deadlock(state: &State, client: Client) -> bool {
     let mut waits_for = state.waits_for(client);
-    for _ in state.numbers() {
+    for _ in state.client_indices() {
         match waits_for {
             Some(Owner::Session(other)) if other == client => return true,
             Some(Owner::Session(other)) => waits_for = state.waits_for(other),
-            Some(Owner::Ghost) | None => return false,
+            Some(Owner::Detached) | None => return false,
         }
     }
     false
@@ -216,7 +220,7 @@ fn waits_holding(client: &Process) -> bool {
 }
 
 /// Releases the first member, and has not heard yet of another one.
-fn hurries(client: &Process) -> bool {
+fn has_skipped_responses(client: &Process) -> bool {
     let pending = client.protocol.pending();
     let releases_first = client.protocol.held().lowest().is_some_and(|first| pending.contains(first));
     client.stage == Stage::Releasing && pending.len() > 1 && releases_first

@@ -25,11 +25,11 @@ pub struct Scenario {
     /// Whether a wait may end in `Busy`, at any moment.
     pub deadlines: bool,
     /// Whether a client may continue without responses that it doesn't need, at any moment.
-    pub hurry: bool,
+    pub skip_responses: bool,
     /// Whether a closure may leave a transaction open, which is rolled back before the first member is released.
     pub roll_back: bool,
     /// Whether clients that are alike keep their numbers, so that a run can be read. Takes twice the states.
-    pub keeps_numbers: bool,
+    pub keeps_client_order: bool,
     pub flaw: Option<Flaw>,
 }
 
@@ -48,7 +48,7 @@ pub enum Fault {
 }
 
 /// All but `Swap`, which has a proof of its own.
-pub const ANY: &[Fault] = &[Fault::Crash, Fault::Kill, Fault::Silence, Fault::Death];
+pub const DEFAULT_FAULTS: &[Fault] = &[Fault::Crash, Fault::Kill, Fault::Silence, Fault::Death];
 
 /// A mistake in the rules, or in the driver that carries out the commands of the protocol. The claims must find it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -58,20 +58,20 @@ pub enum Flaw {
     /// A release is confirmed although the lock is another session's.
     ReleaseOfAnyLock,
     /// A release that gets no response is taken for confirmed.
-    OutIsReleased,
+    NoResponseConfirmsRelease,
     /// What was held when the work began decides the outcome.
     DecidedAtGrant,
     /// A node that was out is not left out of the attempt, but comes last in it.
     SkippedComesLast,
     /// A node that is acquired while the client works counts at once.
-    NewcomerCounts,
+    CandidateCountsAtOnce,
     /// Responses to queries from before the grant prove it, too.
     OldResponsesProve,
     /// The session's grant is taken for a response that the member's session holds the lock, even if that is another
     /// session.
-    GrantIsAResponse,
+    GrantConfirmsMember,
     /// A member that could not be queried is taken for one that has responded.
-    UnqueriedResponds,
+    UnqueriedMemberConfirms,
     /// A session that takes the place of a member's while the others are released is released like it.
     JoinsAtTheEnd,
     /// A node is whatever server its name leads to.
@@ -91,12 +91,12 @@ impl Scenario {
             required: None,
             attempts: 1,
             faults: 0,
-            kinds: ANY,
+            kinds: DEFAULT_FAULTS,
             joins: 0,
             deadlines: false,
-            hurry: false,
+            skip_responses: false,
             roll_back: false,
-            keeps_numbers: false,
+            keeps_client_order: false,
             flaw: None,
         }
     }

@@ -13,7 +13,7 @@ use crate::{
 
 impl State {
     /// The closure begins. The nodes whose sessions were lost before are no members.
-    pub fn work(&mut self, scenario: &Scenario, client: Client) {
+    pub fn begin_section(&mut self, scenario: &Scenario, client: Client) {
         for other in 0..self.clients.len() {
             if self.clients[other].stage == Stage::Working {
                 self.clients[other].overlapped |= 1 << client;
@@ -53,14 +53,14 @@ impl State {
         process.links[node].command = Pending::Holds(process.clock);
     }
 
-    pub fn hear_ping(&mut self, scenario: &Scenario, client: Client, node: usize, sent: Tick) {
+    pub fn receive_ping(&mut self, scenario: &Scenario, client: Client, node: usize, sent: Tick) {
         let process = &mut self.clients[client];
         process.links[node].command = Pending::Nothing;
-        self.hear_response(client, node, (!scenario.has(Flaw::OldResponsesProve)).then_some(sent));
+        self.receive_confirmation(client, node, (!scenario.has(Flaw::OldResponsesProve)).then_some(sent));
     }
 
     /// What the driver makes of a response that the lock is held. `None`: the query was sent just now.
-    pub fn hear_response(&mut self, client: Client, node: usize, sent: Option<Tick>) {
+    pub fn receive_confirmation(&mut self, client: Client, node: usize, sent: Option<Tick>) {
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { return };
         let before = membership.members().len();
@@ -75,14 +75,14 @@ impl State {
     }
 
     /// What came of [`join`](Self::join).
-    pub fn hear_newcomer(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
-        if response == Response::Done && scenario.has(Flaw::GrantIsAResponse) {
-            self.hear_response(client, node, None);
+    pub fn receive_join_response(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
+        if response == Response::Done && scenario.has(Flaw::GrantConfirmsMember) {
+            self.receive_confirmation(client, node, None);
         }
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { unreachable!("nobody joins before the section") };
         match response {
-            Response::Done if scenario.has(Flaw::NewcomerCounts) => {
+            Response::Done if scenario.has(Flaw::CandidateCountsAtOnce) => {
                 let members = membership.members() | NodeSet::only(node);
                 *membership = Membership::new(scenario.rules(client), members);
             }
@@ -101,18 +101,18 @@ impl State {
             if members.contains(node) {
                 self.clients[client].links[node].command = Pending::Nothing;
             } else {
-                self.give_up(client, node);
+                self.detach(client, node);
             }
         }
         let process = &mut self.clients[client];
         (process.stage, process.membership, process.clock) = (Stage::Releasing, None, 0);
         let step = process.protocol.finish(members, to_roll_back);
-        self.follow(scenario, client, step);
+        self.run_step(scenario, client, step);
     }
 
-    pub fn hurry(&mut self, scenario: &Scenario, client: Client) {
+    pub fn skip_responses(&mut self, scenario: &Scenario, client: Client) {
         if let Some(step) = self.clients[client].protocol.skip_unneeded_responses() {
-            self.follow(scenario, client, step);
+            self.run_step(scenario, client, step);
         }
     }
 

@@ -10,7 +10,7 @@ pub struct Host {
     /// Whether it crashed, and has not restarted.
     pub is_down: bool,
     /// How many commands may still acquire the lock for sessions that their clients have given up, by client.
-    pub strays: [u8; MAX_CLIENTS],
+    pub late_acquires: [u8; MAX_CLIENTS],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +18,7 @@ pub enum Owner {
     /// The session of a client.
     Session(Client),
     /// A session that its client has given up. It is gone at any later moment, or never.
-    Ghost,
+    Detached,
 }
 
 impl Host {
@@ -45,10 +45,10 @@ impl Host {
     }
 
     /// The client gives up its session, which may still have the lock, or still be waiting for it.
-    pub fn give_up(&mut self, client: Client, may_still_acquire: bool) {
+    pub fn detach(&mut self, client: Client, may_still_acquire: bool) {
         if self.is_owned_by(client) {
-            self.owner = Some(Owner::Ghost);
+            self.owner = Some(Owner::Detached);
         }
-        self.strays[client] += u8::from(may_still_acquire);
+        self.late_acquires[client] += u8::from(may_still_acquire);
     }
 }

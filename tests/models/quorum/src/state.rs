@@ -53,16 +53,16 @@ impl State {
         }
         for client in &mut self.clients {
             let is_queried = client.links.iter().any(|link| matches!(link.command, Pending::Holds(_)));
-            if !is_queried && !client.has_newcomer() {
+            if !is_queried && !client.has_joining_node() {
                 client.clock = 0;
             }
         }
-        if !scenario.has(Flaw::GrantIsAResponse) {
+        if !scenario.has(Flaw::GrantConfirmsMember) {
             for host in &mut self.hosts {
-                host.strays = [host.strays.iter().sum(), 0, 0];
+                host.late_acquires = [host.late_acquires.iter().sum(), 0, 0];
             }
         }
-        if scenario.clients_are_alike() && !scenario.keeps_numbers {
+        if scenario.clients_are_alike() && !scenario.keeps_client_order {
             self.sort_clients();
         }
     }
@@ -72,16 +72,16 @@ impl State {
         if (1..self.clients.len()).all(|client| self.key(client - 1) <= self.key(client)) {
             return;
         }
-        let mut command: Vec<Client> = (0..self.clients.len()).collect();
-        command.sort_by_key(|client| self.key(*client));
-        let new = |client: Client| command.iter().position(|old| *old == client).unwrap();
+        let mut order: Vec<Client> = (0..self.clients.len()).collect();
+        order.sort_by_key(|client| self.key(*client));
+        let new = |client: Client| order.iter().position(|old| *old == client).unwrap();
         for host in &mut self.hosts {
             if let Some(Owner::Session(client)) = &mut host.owner {
                 *client = new(*client);
             }
         }
         let old = std::mem::take(&mut self.clients);
-        for client in &command {
+        for client in &order {
             let mut process = old[*client].clone();
             let overlapped = (0..old.len()).filter(|other| process.overlapped & 1 << other != 0);
             process.overlapped = overlapped.map(|other| 1 << new(other)).sum();

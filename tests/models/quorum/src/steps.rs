@@ -17,7 +17,7 @@ impl State {
         process.attempts_left -= 1;
         process.stage = Stage::Acquiring;
         let step = process.protocol.start();
-        self.follow(scenario, client, step);
+        self.run_step(scenario, client, step);
     }
 
     /// The server executes a command, and its response is on its way.
@@ -25,7 +25,7 @@ impl State {
         let link = self.clients[client].links[node];
         if command == Command::Connect {
             self.clients[client].links[node].session = Session::Alive(self.server_of(link.name));
-            return self.hear(scenario, client, node, Response::Done);
+            return self.receive(scenario, client, node, Response::Done);
         }
         let response = match link.session {
             Session::Alive(server) => {
@@ -43,12 +43,12 @@ impl State {
         self.clients[client].links[node].command = Pending::Response(response);
     }
 
-    pub fn hear(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
+    pub fn receive(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
         let process = &mut self.clients[client];
         let was_connecting = process.links[node].command == Pending::Command(Command::Connect);
         process.links[node].command = Pending::Nothing;
         if process.stage == Stage::Working {
-            return self.hear_newcomer(scenario, client, node, response);
+            return self.receive_join_response(scenario, client, node, response);
         }
         if process.stage == Stage::Releasing && response == Response::Done {
             process.confirmed.insert(node);
@@ -58,14 +58,14 @@ impl State {
             step = process.shrink_to_reachable(scenario.rules(client));
         }
         if let Some(step) = step {
-            self.follow(scenario, client, step);
+            self.run_step(scenario, client, step);
         }
     }
 
     /// The client gets no response, or an error, or finds the session dead. It gives up the session.
-    pub fn out(&mut self, scenario: &Scenario, client: Client, node: usize) {
+    pub fn fail_node(&mut self, scenario: &Scenario, client: Client, node: usize) {
         let command = self.clients[client].links[node].command;
-        self.give_up(client, node);
+        self.detach(client, node);
         let process = &mut self.clients[client];
         match (process.stage, command) {
             (Stage::Acquiring, Pending::Command(Command::Connect)) if scenario.has(Flaw::SkippedComesLast) => {
@@ -75,14 +75,14 @@ impl State {
             (Stage::Working, _) => process.membership.iter_mut().for_each(|members| members.remove(node)),
             // The protocol learns of it if it asks the node once more.
             (_, Pending::Nothing) => {}
-            (Stage::Releasing, _) if scenario.has(Flaw::OutIsReleased) => {
-                self.hear(scenario, client, node, Response::Done);
+            (Stage::Releasing, _) if scenario.has(Flaw::NoResponseConfirmsRelease) => {
+                self.receive(scenario, client, node, Response::Done);
             }
-            _ => self.hear(scenario, client, node, Response::Failed),
+            _ => self.receive(scenario, client, node, Response::Failed),
         }
     }
 
-    pub fn follow(&mut self, scenario: &Scenario, client: Client, step: Step) {
+    pub fn run_step(&mut self, scenario: &Scenario, client: Client, step: Step) {
         match step {
             Step::Send(command, nodes) => {
                 for node in nodes.iter() {
@@ -90,10 +90,10 @@ impl State {
                 }
             }
             Step::Pause => self.end(scenario, client, Stage::Paused),
-            Step::Work => self.work(scenario, client),
+            Step::Work => self.begin_section(scenario, client),
             Step::TimedOut => self.end(scenario, client, Stage::Ended(End::TimedOut)),
             Step::Ended(was_held) if was_held || scenario.has(Flaw::DecidedAtGrant) => {
-                self.leave_late_responses(client);
+                self.detach_pending(client);
                 self.end(scenario, client, Stage::Ended(End::Ok));
             }
             Step::Ended(_) => self.end(scenario, client, Stage::Ended(End::Lost)),
@@ -101,10 +101,10 @@ impl State {
     }
 
     /// The sessions whose responses a section in a hurry has not awaited are given up.
-    fn leave_late_responses(&mut self, client: Client) {
+    fn detach_pending(&mut self, client: Client) {
         for node in self.clients[client].nodes() {
             if self.clients[client].links[node].command != Pending::Nothing {
-                self.give_up(client, node);
+                self.detach(client, node);
             }
         }
     }

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{Fixture, Work},
+    fixture::{Fixture, WorkResult},
     scenario::Outcome,
     sql::PATIENCE,
 };
@@ -30,7 +30,7 @@ use crate::{
 type Manager = AsyncDieselConnectionManager<AsyncDbConnection>;
 pub type Conn = bb8::PooledConnection<'static, AsyncDbConnection>;
 
-pub struct Room<'s> {
+pub struct AsyncFixture<'s> {
     fixture: &'s Fixture,
     runtime: Runtime,
     pool: bb8::Pool<AsyncDbConnection>,
@@ -46,7 +46,7 @@ async fn number(conn: &mut Conn, query: &str) -> i64 {
     sql_query(query).get_result::<Number>(conn).await.unwrap_or_else(|error| panic!("{query}: {error}")).number
 }
 
-impl<'s> Room<'s> {
+impl<'s> AsyncFixture<'s> {
     pub fn on(fixture: &'s Fixture) -> Self {
         Self::at(fixture, fixture.server.tcp_url())
     }
@@ -55,7 +55,7 @@ impl<'s> Room<'s> {
         Self::of(Builder::new_multi_thread().worker_threads(2).enable_all().build(), fixture, url)
     }
 
-    pub fn with_a_clock_to_stop(fixture: &'s Fixture, url: &str) -> Self {
+    pub fn with_pausable_clock(fixture: &'s Fixture, url: &str) -> Self {
         Self::of(Builder::new_current_thread().enable_all().build(), fixture, url)
     }
 
@@ -93,15 +93,15 @@ impl<'s> Room<'s> {
     /// Runs a section whose closure does this, and notes what its caller sees.
     pub fn section(&self, conn: &mut Conn, meanwhile: impl FnOnce() + Send) {
         let lock = NamedLock::from(self.fixture.lock());
-        let work = async move |_: &mut Conn| -> Work {
+        let work = async move |_: &mut Conn| -> WorkResult {
             meanwhile();
             Ok(())
         };
-        self.saw(self.block_on(lock.section(conn, work)));
+        self.record_outcome(self.block_on(lock.section(conn, work)));
     }
 
-    pub fn saw(&self, ended: Result<Section<Work>, NamedLockError>) {
-        self.fixture.saw(match ended {
+    pub fn record_outcome(&self, ended: Result<Section<WorkResult>, NamedLockError>) {
+        self.fixture.record_outcome(match ended {
             Err(error) | Ok(Section { value: Err(error), .. } | Section { error: Some(error), .. }) => {
                 Outcome::of(&error)
             }
@@ -110,15 +110,15 @@ impl<'s> Room<'s> {
     }
 
     /// A section that does not end.
-    pub fn pending(&self, conn: &mut Conn) -> impl Future<Output = Result<Section<Work>, NamedLockError>> + Send {
+    pub fn pending(&self, conn: &mut Conn) -> impl Future<Output = Result<Section<WorkResult>, NamedLockError>> + Send {
         let lock = NamedLock::from(self.fixture.lock());
-        lock.section(conn, async |_| pending::<Work>().await)
+        lock.section(conn, async |_| pending::<WorkResult>().await)
     }
 
     /// Polls a section until it is so, and drops it.
-    pub fn drop_when<T>(&self, what: &str, is_so: impl Fn() -> bool, section: impl Future<Output = T>) {
+    pub fn drop_when<T>(&self, what: &str, condition: impl Fn() -> bool, section: impl Future<Output = T>) {
         let until = async {
-            while !is_so() {
+            while !condition() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
@@ -128,35 +128,39 @@ impl<'s> Room<'s> {
                 until = timeout(PATIENCE, until) => until.unwrap_or_else(|_| panic!("waited {PATIENCE:?} in vain for {what}")),
             }
         });
-        self.fixture.saw(Outcome::Dropped);
+        self.fixture.record_outcome(Outcome::Dropped);
     }
 
     /// Checks in, looks whether the lock is free, then what the pool serves.
-    pub fn free_and_serves(&self, conn: Conn) {
-        self.fixture.free_now();
-        self.serves_after(conn);
+    pub fn check_lock_and_pool(&self, conn: Conn) {
+        self.fixture.measure_free_from_now();
+        self.return_and_check_pool(conn);
     }
 
-    pub fn serves_after(&self, conn: Conn) {
+    pub fn return_and_check_pool(&self, conn: Conn) {
         self.block_on(async { drop(conn) });
-        self.serves();
+        self.check_pool();
     }
 
     /// Notes which connection the pool serves. It has to work, and to hold nothing.
-    pub fn serves(&self) {
+    pub fn check_pool(&self) {
         let start = Instant::now();
         self.block_on(async {
             let mut conn = self.pool.get_owned().await.expect("a checkout after the fault");
             let known = number(&mut conn, "SELECT @known IS NOT NULL AS number").await == 1;
             let lock = NamedLock::from(self.fixture.lock().no_wait());
-            let outcome: Work = lock
+            let outcome: WorkResult = lock
                 .run_transaction(&mut conn, async |conn| {
                     sql_query("SELECT 1").execute(conn).await?;
                     Ok(())
                 })
                 .await;
             self.fixture.check(outcome.is_ok(), &format!("a section on what the pool serves: {outcome:?}"));
-            self.fixture.served(known, number(&mut conn, "SELECT CONNECTION_ID() AS number").await as u64, start);
+            self.fixture.check_recovery(
+                known,
+                number(&mut conn, "SELECT CONNECTION_ID() AS number").await as u64,
+                start,
+            );
         });
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 
 /// How a thread came to its turn, or why it did not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Came {
+pub(crate) enum TurnResult {
     Turn,
     TurnWithHandOff,
     TimedOut,
@@ -25,7 +25,7 @@ pub(crate) enum Came {
     Deadlock,
 }
 
-impl From<NoTurn> for Came {
+impl From<NoTurn> for TurnResult {
     fn from(no_turn: NoTurn) -> Self {
         match no_turn {
             NoTurn::TimedOut => Self::TimedOut,
@@ -36,14 +36,14 @@ impl From<NoTurn> for Came {
 }
 
 /// Loom's threads take turns on one real thread, so that `Rc` and `Cell` will do for what is not checked.
-pub(crate) struct World {
+pub(crate) struct Harness {
     pub(crate) queue: Queue<usize, Held>,
     /// For each key, whether the server has granted its lock. The cell panics if two threads access it without the
     /// queue having put one before the other, also if they don't meet.
     granted: [Rc<CheckedCell<bool>>; 4],
     passed: Cell<u32>,
-    taken_up: Cell<u32>,
-    drops_places: Cell<bool>,
+    received: Cell<u32>,
+    drops_entries: Cell<bool>,
 }
 
 /// The hand-off: a lock that the server has granted, released when dropped.
@@ -56,7 +56,7 @@ impl Drop for Held {
 }
 
 /// Runs the model for every order of events. Returns what came out, each outcome once.
-pub(crate) fn explore<O>(model: impl Fn(&Rc<World>) -> O + Send + Sync + 'static) -> BTreeSet<O>
+pub(crate) fn explore<O>(model: impl Fn(&Rc<Harness>) -> O + Send + Sync + 'static) -> BTreeSet<O>
 where
     O: Ord + Send + 'static,
 {
@@ -65,9 +65,9 @@ where
     let mut loom = Builder::new();
     loom.preemption_bound.get_or_insert(3);
     loom.check(move || {
-        let world = Rc::new(World::new());
-        let outcome = model(&world);
-        world.is_as_at_first();
+        let harness = Rc::new(Harness::new());
+        let outcome = model(&harness);
+        harness.assert_clean();
         found.lock().unwrap().insert(outcome);
     });
     mem::take(&mut outcomes.lock().unwrap())
@@ -78,30 +78,34 @@ pub(crate) fn join<T, const N: usize>(threads: [thread::JoinHandle<T>; N]) -> [T
     threads.map(|thread| thread.join().unwrap())
 }
 
-impl World {
+impl Harness {
     fn new() -> Self {
         Self {
             queue: Queue::new(),
             granted: Default::default(),
             passed: Cell::new(0),
-            taken_up: Cell::new(0),
-            drops_places: Cell::new(false),
+            received: Cell::new(0),
+            drops_entries: Cell::new(false),
         }
     }
 
     /// Nobody is left in line, no hand-off is left behind, no lock is held.
-    fn is_as_at_first(&self) {
-        let all_taken_up = self.taken_up == self.passed;
-        assert!(all_taken_up || self.drops_places.get(), "every hand-off that was passed was taken up");
+    fn assert_clean(&self) {
+        let all_received = self.received == self.passed;
+        assert!(all_received || self.drops_entries.get(), "every hand-off that was passed was taken up");
         assert_eq!(self.queue.total_waiting(), 0);
         for key in 0..self.granted.len() {
-            assert_eq!(self.section(key, Deadline::Passes), Came::Turn, "with nobody in line, the turn comes at once");
+            assert_eq!(
+                self.section(key, Deadline::Expires),
+                TurnResult::Turn,
+                "with nobody in line, the turn comes at once"
+            );
         }
     }
 
     pub(crate) fn spawn<T: 'static>(self: &Rc<Self>, run: impl FnOnce(&Self) -> T + 'static) -> thread::JoinHandle<T> {
-        let world = self.clone();
-        thread::spawn(move || run(&world))
+        let harness = self.clone();
+        thread::spawn(move || run(&harness))
     }
 
     /// Asks the server for a lock, which must be free.
@@ -111,28 +115,28 @@ impl World {
     }
 
     /// A section that can be handed the lock, and hands it on.
-    pub(crate) fn section(&self, key: usize, deadline: Deadline) -> Came {
-        self.section_around(key, deadline, true, || ()).0
+    pub(crate) fn section(&self, key: usize, deadline: Deadline) -> TurnResult {
+        self.section_with(key, deadline, true, || ()).0
     }
 
     /// A section that acquires and releases the lock.
-    pub(crate) fn lone_section(&self, key: usize, deadline: Deadline) -> Came {
-        self.section_around(key, deadline, false, || ()).0
+    pub(crate) fn section_without_hand_off(&self, key: usize, deadline: Deadline) -> TurnResult {
+        self.section_with(key, deadline, false, || ()).0
     }
 
-    pub(crate) fn section_around<T>(
+    pub(crate) fn section_with<T>(
         &self,
         key: usize,
         deadline: Deadline,
         takes_hand_off: bool,
         work: impl FnOnce() -> T,
-    ) -> (Came, Option<T>) {
+    ) -> (TurnResult, Option<T>) {
         let (turn, hand_off) = match self.queue.enter(&key, deadline, takes_hand_off) {
             Ok(turn) => turn,
             Err(no_turn) => return (no_turn.into(), None),
         };
-        let came = if hand_off.is_some() { Came::TurnWithHandOff } else { Came::Turn };
-        self.taken_up.set(self.taken_up.get() + u32::from(hand_off.is_some()));
+        let result = if hand_off.is_some() { TurnResult::TurnWithHandOff } else { TurnResult::Turn };
+        self.received.set(self.received.get() + u32::from(hand_off.is_some()));
         let held = hand_off.unwrap_or_else(|| self.acquire(key));
         let done = work();
         if takes_hand_off {
@@ -141,12 +145,12 @@ impl World {
             drop(held);
             drop(turn);
         }
-        (came, Some(done))
+        (result, Some(done))
     }
 
     /// As a task whose future is dropped, in line or when its turn has come.
-    pub(crate) fn drop_place(&self, key: usize) {
-        self.drops_places.set(true);
+    pub(crate) fn drop_entry(&self, key: usize) {
+        self.drops_entries.set(true);
         drop(self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())));
     }
 
@@ -154,12 +158,12 @@ impl World {
     pub(crate) fn time_out(&self, key: usize) -> bool {
         let (turn, hand_off) = match self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
             Ok(turn) => (turn, None),
-            Err(place) => match place.take_turn() {
-                Some(came) => came,
+            Err(entry) => match entry.take_turn() {
+                Some(result) => result,
                 None => return false,
             },
         };
-        self.taken_up.set(self.taken_up.get() + u32::from(hand_off.is_some()));
+        self.received.set(self.received.get() + u32::from(hand_off.is_some()));
         if let Some(held) = hand_off {
             self.hand_off(turn, held);
         }

@@ -13,7 +13,7 @@ use testkit::child::{self, Child};
 
 use crate::{
     fixture::Fixture,
-    guards::{FREE_WHEN_IDLE, IDLE_LIMIT, OFTEN},
+    guards::{FREE_WHEN_IDLE, IDLE_LIMIT, PING_INTERVAL},
     scenario::{Outcome::*, SOON, Scenario, scenario},
     sql::{PATIENCE, connect, get_lock, wait_until},
 };
@@ -21,7 +21,7 @@ use crate::{
 /// Which argument makes a child start another process. Another argument says whether it is to release its guard.
 pub const CHILD: &str = "starts";
 const RELEASES: &str = "releases";
-const DOES_NOT: &str = "does not";
+const NEVER_RELEASES: &str = "does not";
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
@@ -44,13 +44,13 @@ pub fn main(arguments: &[String]) {
         lock = lock.idle_limit(IDLE_LIMIT);
     }
     let guard = lock.acquire(connect(url)).unwrap_or_else(|failed| panic!("{failed}"));
-    let watched = guard.keep_alive(OFTEN).unwrap_or_else(|failed| panic!("{failed}"));
+    let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     // It ends with the test at the latest.
     let mut command = Command::new("tail");
     command.args(["-f", "/dev/null", "--pid", parent]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut started = command.spawn().expect("tail");
-    child::say(started.id());
+    let mut subprocess = command.spawn().expect("tail");
+    child::say(subprocess.id());
     if releases != RELEASES {
         loop {
             thread::park();
@@ -58,22 +58,22 @@ pub fn main(arguments: &[String]) {
     }
     let mut conn = watched.into_guard().release().unwrap_or_else(|failed| panic!("{failed}"));
     child::say("released");
-    started.wait().expect("its end");
+    subprocess.wait().expect("its end");
     let again = conn.with_named_lock(&**name, Duration::ZERO, |_| Result::<_, NamedLockError>::Ok(()));
     child::say(again.is_ok());
 }
 
 /// A client that holds the lock, and what it has started.
-fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Started) {
+fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Subprocess) {
     let parent = std::process::id().to_string();
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD, releases, idle_limit, &parent], &[]);
-    let started = client.hear().parse().expect("a process id");
-    (client, Started(Pid::from_raw(started).expect("a process id")))
+    let subprocess = client.hear().parse().expect("a process id");
+    (client, Subprocess(Pid::from_raw(subprocess).expect("a process id")))
 }
 
-struct Started(Pid);
+struct Subprocess(Pid);
 
-impl Started {
+impl Subprocess {
     /// libmariadb lets processes inherit its connections.
     fn has_sockets(&self) -> bool {
         let process = format!("/proc/{}", self.0.as_raw_nonzero());
@@ -93,33 +93,33 @@ impl Started {
 }
 
 fn outlives_its_killed_client(fixture: &Fixture) {
-    let (client, started) = start(fixture, DOES_NOT, "");
+    let (client, subprocess) = start(fixture, NEVER_RELEASES, "");
     client.kill();
-    fixture.saw(ProcessKilled);
-    if started.has_sockets() {
+    fixture.record_outcome(ProcessKilled);
+    if subprocess.has_sockets() {
         let free = get_lock(&mut *fixture.control(), &fixture.name, Duration::from_secs(1)).expect("GET_LOCK");
         fixture.check(!free, "the lock was free although the connection is open");
         fixture.note("the connection was inherited, and the lock held on".to_owned());
     }
     let ended = Instant::now();
-    started.kill();
-    fixture.free_since(ended);
+    subprocess.kill();
+    fixture.measure_free_since(ended);
 }
 
 fn with_an_idle_limit(fixture: &Fixture) {
-    let (client, started) = start(fixture, DOES_NOT, "idle limit");
+    let (client, subprocess) = start(fixture, NEVER_RELEASES, "idle limit");
     let killed = Instant::now();
     client.kill();
-    fixture.saw(ProcessKilled);
-    fixture.free_since(killed);
-    started.kill();
+    fixture.record_outcome(ProcessKilled);
+    fixture.measure_free_since(killed);
+    subprocess.kill();
 }
 
 fn while_the_guard_is_released(fixture: &Fixture) {
-    let (mut client, started) = start(fixture, RELEASES, "");
+    let (mut client, subprocess) = start(fixture, RELEASES, "");
     assert_eq!(client.hear(), "released");
-    fixture.free_now();
-    started.kill();
+    fixture.measure_free_from_now();
+    subprocess.kill();
     fixture.check(client.hear() == "true", "the connection is not healthy when the started process has ended");
-    fixture.saw(Ok);
+    fixture.record_outcome(Ok);
 }

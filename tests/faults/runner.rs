@@ -11,7 +11,7 @@ use std::{
 use crate::{
     fixture::{Fixture, catch},
     report::Row,
-    scenario::{Fate, Observed, Scenario},
+    scenario::{Observed, Scenario, ServerImpact},
     servers,
 };
 
@@ -33,11 +33,11 @@ pub fn silence_panics_on_purpose() {
 /// # Errors
 ///
 /// Everything in which the scenario was not as expected.
-pub fn perform(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), String> {
-    let fixture = Fixture::on(servers::for_fate(scenario.expected.server), scenario.kind);
+pub fn run_scenario(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), String> {
+    let fixture = Fixture::on(servers::for_impact(scenario.expected.server), scenario.kind);
     let server = format!("{} {}", fixture.server.product(), fixture.server.version());
     let start = Instant::now();
-    let ended = within(LIMIT, scenario, fixture);
+    let ended = run_with_timeout(LIMIT, scenario, fixture);
     let took = start.elapsed();
     let (observed, differences) = match ended {
         Ok(observed) => {
@@ -57,26 +57,26 @@ pub fn perform(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), Stri
 }
 
 /// On a thread of its own: what hangs is left behind.
-fn within(limit: Duration, scenario: &Scenario, fixture: Fixture) -> Result<Observed, String> {
+fn run_with_timeout(limit: Duration, scenario: &Scenario, fixture: Fixture) -> Result<Observed, String> {
     let (done, end) = mpsc::channel();
-    let (run, fate) = (scenario.run, scenario.expected.server);
-    let play = move || {
-        let ended = catch(|| play(run, fate, fixture));
+    let (run, impact) = (scenario.run, scenario.expected.server);
+    let run_and_check = move || {
+        let ended = catch(|| run_and_check(run, impact, fixture));
         let _ = done.send(ended);
     };
-    thread::Builder::new().name(scenario.name.into()).spawn(play).map_err(|error| error.to_string())?;
+    thread::Builder::new().name(scenario.name.into()).spawn(run_and_check).map_err(|error| error.to_string())?;
     match end.recv_timeout(limit) {
         Ok(ended) => ended.map_err(|panic| message(&*panic)),
         Err(_) => Err(format!("hangs, given up after {limit:?}")),
     }
 }
 
-fn play(run: fn(&Fixture), fate: Fate, fixture: Fixture) -> Observed {
+fn run_and_check(run: fn(&Fixture), impact: ServerImpact, fixture: Fixture) -> Observed {
     run(&fixture);
     // The sessions of a killed server are dead, all of them.
-    let dead = fate == Fate::Killed;
+    let dead = impact == ServerImpact::Killed;
     fixture.check(fixture.bystander_is_unharmed() != dead, "the bystander's session was harmed");
-    if fate == Fate::Stopped {
+    if impact == ServerImpact::Stopped {
         servers::give_back(Arc::clone(&fixture.server));
     }
     fixture.observed()
