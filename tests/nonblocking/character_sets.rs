@@ -1,4 +1,5 @@
-//! Names, keys and error texts are the same bytes on both drivers, whatever the session's character sets.
+//! Tests that the blocking and async drivers send the same bytes for lock names, job keys and error texts, whatever the
+//! session's character sets are.
 
 use diesel_async::SimpleAsyncConnection;
 use diesel_named_lock::{

@@ -1,4 +1,4 @@
-//! How many connections a `NamedLockPool` checks out for a section.
+//! Tests how many connections a `NamedLockPool` checks out for a section.
 
 use std::{
     error::Error,
@@ -23,7 +23,7 @@ use tokio::task::yield_now;
 
 const SIZE: usize = 2;
 
-/// A pool that counts its checkouts. So many of them get a connection whose session was killed.
+/// A pool that counts its checkouts. The first `stale` checkouts return a connection whose session was killed.
 struct CountingPool {
     stale: usize,
     checkouts: AtomicUsize,
@@ -52,7 +52,7 @@ fn locks_with_stale(stale: usize) -> NamedLockPool<CountingPool, Db> {
     NamedLockPool::builder(CountingPool { stale, checkouts: 0.into() }).max_hand_off_time(LONG).build()
 }
 
-/// The count includes what a task that the section has spawned checks out.
+/// Returns the number of checkouts so far. Yields first, so that the count includes checkouts by background tasks.
 async fn checkouts(locks: &NamedLockPool<CountingPool, Db>) -> usize {
     yield_now().await;
     locks.pool().checkouts.load(SeqCst)
@@ -71,7 +71,7 @@ async fn a_section_replaces_at_most_as_many_stale_connections_as_the_pool_size()
     }
 }
 
-/// A second checkout would be for a `KILL`, which could hit the next section on that session.
+/// The pool would check out a second connection to send `KILL`, which could hit the next section that uses the session.
 #[tokio::test]
 async fn a_lock_is_released_without_a_second_checkout_if_the_next_task_is_dropped_during_the_hand_off() {
     let (name, locks) = (fresh("unclaimed"), locks_with_stale(0));

@@ -1,4 +1,4 @@
-//! Sections can be nested deeply, and spawned from generic code.
+//! Tests that sections can be nested deeply, and that generic code which runs sections can be spawned.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ fn lock() -> NamedLock {
     NamedLock::new(fresh("nested")).unwrap()
 }
 
-/// Tests that eight nested sections of one form work on the stack of a test, and that their future is as large as that
-/// of one.
+/// Defines a test that nests `$section` eight levels deep. The test checks that the stack doesn't overflow, and that
+/// the future of eight levels has the same size as the future of one.
 macro_rules! nesting_test {
     ($test:ident, |$conn:ident, $locks:ident, $work:ident| $section:expr) => {
         #[tokio::test]
@@ -82,7 +82,8 @@ async fn a_function_that_is_generic_over_its_connection_can_be_spawned() {
     assert_eq!(tokio::spawn(async move { generic(&mut pool.get().await.unwrap()).await }).await.unwrap(), Ok(true));
 }
 
-/// Its lifetime is what makes `Send` hard to prove.
+/// A value that borrows from a pool. The lifetime parameter makes it hard for the compiler to prove that a future is
+/// `Send`.
 struct Request<'a> {
     conn: PooledConnection<'a, AsyncDbConnection>,
 }

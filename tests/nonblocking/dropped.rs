@@ -1,4 +1,4 @@
-//! Sections whose future is dropped, at each of their moments.
+//! Tests what happens when the future of a section is dropped while it waits, runs its closure or releases its lock.
 
 use std::{cell::RefCell, sync::OnceLock, time::Instant};
 
@@ -27,7 +27,7 @@ use testkit::{
 };
 use tokio::runtime::Runtime;
 
-/// Only what the session's end can bring: the connection is refused by the next section.
+/// Asserts that a new section on `conn` fails with `Broken`.
 async fn assert_broken<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) {
     let refused = conn.with_named_lock(name, SOON, async |_| Ok::<_, NamedLockError>(())).await;
     assert!(matches!(refused, Err(NamedLockError::Broken { .. })), "{refused:?}");
@@ -158,7 +158,7 @@ async fn dropping_a_section_rolls_back_its_transaction() {
     assert_eq!(number(&mut connect().await, &count).await, 0);
 }
 
-/// More than a minute's worth of rows.
+/// A query whose rows take more than a minute to read.
 const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
@@ -177,7 +177,7 @@ async fn drop_while_rows_arrive<C: NamedLockConnection<Db>>(conn: &mut C, lock: 
 #[tokio::test]
 async fn dropping_a_section_while_rows_arrive_frees_the_lock_although_the_connection_is_kept() {
     let (name, other, pool) = (fresh("rows"), fresh("rows_too"), deadpool_of(1));
-    // Each is acquired by a statement of its own.
+    // Test several kinds of lock, because each kind is acquired by a different statement.
     let permits = [4, 16, 64].map(|count| Permits::new(&*name, count).unwrap());
     let permits = permits.iter().flat_map(|permits| [permits.permit(), permits.permits(2).unwrap()]);
     let permits = permits.map(|lock| (lock, format!("{name}:permit#1")));
@@ -205,12 +205,12 @@ async fn dropping_a_section_over_many_locks_at_any_await_frees_all_of_them() {
         let id = id(&mut conn).await;
         let outcome = polled(times, lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(()))).await;
         if outcome.is_none() {
-            // Until then, it may still be about to execute what was sent.
+            // Until the session has ended, it may still execute a statement that was sent before the drop.
             tokio::task::spawn_blocking(move || wait_until("the session to be gone", || !is_alive(id))).await.unwrap();
         }
         names.iter().for_each(|name| assert_free(name));
         if let Some(outcome) = outcome {
-            // Four statements, each of which is prepared before.
+            // The section sends four statements and prepares each of them first, which takes at least eight polls.
             assert!(outcome.is_ok() && times >= 8, "{outcome:?} after {times}");
             break;
         }
@@ -234,7 +234,7 @@ async fn assert_free_soon_async(name: String) {
 
 #[test]
 fn shutting_down_the_runtime_frees_the_lock() {
-    // The start of the server is not part of the time limit.
+    // Start the server now, so that its startup doesn't count against the time limit of `wait_until`.
     world::server();
     let name = fresh("runtime");
     let runtime = Runtime::new().unwrap();
@@ -267,8 +267,10 @@ fn dropping_a_section_outside_a_runtime_frees_the_lock() {
     assert_free_soon(&name);
 }
 
-/// As `timeout(statement)` in the closure: the connection would respond to the next query with the last response. The
-/// statement waits for the lock `gate` until it is dropped.
+/// Starts `statement` and drops its future, as `tokio::time::timeout` would. The next query on `conn` would then read
+/// the dropped statement's response.
+///
+/// `statement` must wait for a lock called `gate`. Another session holds that lock until the future is dropped.
 async fn drop_a_statement(conn: &mut impl NamedLockConnection<Db>, statement: &str) {
     let (gate, id) = (fresh("gate"), id(conn).await);
     let elsewhere = hold_elsewhere(&gate);
@@ -318,7 +320,8 @@ async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
     assert_free_soon(&name);
 }
 
-/// Its transaction would take the response for that to its first statement.
+/// The transaction would otherwise mistake the unread response to `still_holds` for the response to its own first
+/// statement.
 #[tokio::test]
 async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
     let (lock, mut was_dropped) = (NamedLock::new(fresh("asked")).unwrap(), false);
@@ -331,7 +334,7 @@ async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
     }
 }
 
-/// It would be a savepoint in the first one, which the end of the guard rolls back.
+/// A second transaction would become a savepoint inside the dropped one, and would be rolled back when the guard ends.
 #[tokio::test]
 async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
     let mut guard = NamedLock::new(fresh("dropped")).unwrap().acquire(connect().await).await.unwrap();
@@ -345,7 +348,7 @@ async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
     assert!(second.is_err());
 }
 
-/// Diesel's next `BEGIN` would panic in a debug build.
+/// After a dropped `BEGIN`, Diesel would panic at the next `BEGIN` in a debug build.
 #[tokio::test]
 async fn a_guard_on_which_a_begin_was_dropped_refuses_a_transaction() {
     let conn = connect_slowly_to(world::server().tcp_url()).await;
@@ -355,7 +358,6 @@ async fn a_guard_on_which_a_begin_was_dropped_refuses_a_transaction() {
     assert!(refused.is_err());
 }
 
-/// It has the same connection.
 #[tokio::test]
 async fn dropping_an_inner_section_on_the_same_connection_makes_the_outer_section_lost() {
     let (outer, inner, mut conn) = (fresh("outer"), fresh("inner"), connect().await);

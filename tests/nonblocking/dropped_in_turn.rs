@@ -1,5 +1,5 @@
-//! A section of a `NamedLockPool` that is dropped at each of its awaits, its check-out among them: on a pool of one,
-//! the next checkout meets what is left.
+//! Drops a section of a `NamedLockPool` at each of its awaits, including the checkout. The pool has one connection, so
+//! the next checkout sees any state that the dropped section left behind.
 
 use std::{future::poll_fn, pin::pin, task::Poll};
 
@@ -16,7 +16,8 @@ use testkit::{
     world::{SOON, fresh, get_lock, release_lock},
 };
 
-/// Polls a future, and drops it as it waits for the so-manieth time, from 0. `None` if it was dropped.
+/// Polls `future`, and drops it at its `Pending` result number `wait`, counted from 0. Returns `None` if the future was
+/// dropped.
 async fn drop_at<T>(wait: u32, future: impl Future<Output = T>) -> Option<T> {
     let (mut future, mut waits) = (pin!(future), 0);
     poll_fn(|cx| match future.as_mut().poll(cx) {
@@ -34,17 +35,18 @@ type Outcome = Result<(), NamedLockError>;
 
 async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
     number(conn, "SELECT 1 AS number").await;
-    // To be rolled back.
+    // Leave a transaction open, so that the end of the section also awaits a rollback.
     Ok(begin(conn).await?)
 }
 
-/// Lets `section` be dropped at one await after the other.
+/// Calls `section` with the number of each await at which to drop it, and checks that the lock is freed and the pool
+/// still works.
 async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
-    /// A response that is there already is not waited for, so that an await is not always the same one. On a busy
-    /// machine, that is most of them.
+    /// A future doesn't suspend if its response has already arrived, which is common on a busy machine. The same count
+    /// of suspensions can thus stop at different awaits, so try each count several times.
     const MIN_ROUNDS: u32 = 4;
-    /// Each drops one section at least.
+    /// Every round drops at least one section, so this many rounds are sure to drop more than `AWAITS` sections.
     const MAX_ROUNDS: u32 = 2 * AWAITS;
 
     let (mut dropped, mut other) = (0, testkit::world::connect());
@@ -53,13 +55,14 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
             break;
         }
         let wait = count % AWAITS;
-        // The second one asks what the first has prepared.
+        // Query on two checkouts, so that the second checkout sees any state that the first one left behind.
         for response in 0..2 {
             let mut conn = pool.get().await.unwrap();
             assert_eq!(number(&mut conn, &format!("SELECT {response} AS number")).await, response, "dropped at {wait}");
         }
         dropped += u32::from(section(wait).await.is_none());
-        // A pool finishes the acquire of a dropped task, so a lock that was free may be held once more, for a moment.
+        // The pool finishes a dropped task's acquire in the background, so the lock may be held again briefly. Wait for
+        // the lock instead of asserting that it is free.
         assert_eq!(
             (get_lock(&mut other, name, 20), release_lock(&mut other, name)),
             (Some(1), Some(1)),
@@ -69,7 +72,6 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
     assert!(dropped > AWAITS, "dropped {dropped} times");
 }
 
-/// The check-out is part of the section.
 async fn drop_pool_sections<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks) = (fresh("each_in_turn"), NamedLockPool::new(pool));
     let section = async |wait| drop_at(wait, locks.with_named_lock(&*name, SOON, async |conn| work(conn).await)).await;

@@ -1,4 +1,4 @@
-//! What a `NamedLockPool` does with the connection of a task that is dropped while it waits on the server.
+//! Tests what a `NamedLockPool` does with the connection of a task that is dropped while it waits on the server.
 
 use std::{
     future::poll_fn,
@@ -20,7 +20,8 @@ use tokio::{
     time::{self, sleep},
 };
 
-/// How many closing sessions a pool may have beyond its size.
+/// A waiting session outlives its closed connection for a moment. A pool allows this many such sessions in addition to
+/// its size.
 const MAX_CLOSING: usize = 16;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -54,7 +55,8 @@ async fn sixteen_dropped_waits_free_their_pool_slots_within_a_second_and_the_sev
         drop_once(all, "all of them to wait", || waiting_sessions(&database) == names.len()).await;
         let start = Instant::now();
         drop(waits);
-        // On a busy machine, the first session may no longer count as closing when the last one is dropped.
+        // If dropping the waits took too long, the pool may have stopped counting the first session as closing before
+        // the last wait was dropped. Start over in that case.
         if start.elapsed() < SECOND {
             break (locks, database);
         }

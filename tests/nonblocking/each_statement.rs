@@ -1,4 +1,5 @@
-//! Whichever statement of a locked transaction fails, the result agrees with the table, and the lock is free.
+//! Makes each statement of a locked transaction fail in turn. The result must match what was committed, and the lock
+//! must be free.
 
 use diesel::result::Error;
 use diesel_async::SimpleAsyncConnection;
@@ -24,7 +25,7 @@ async fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
             });
             let result = section.await;
             until("the lock to be free", || holder(&name).is_none()).await;
-            // The next user of the connection would commit what was left open.
+            // Send `COMMIT`, as the connection's next user might. This exposes any transaction that was left open.
             let _ = conn.batch_execute("COMMIT").await;
             let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM {table}")).await;
             assert_eq!(rows == 1, matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");

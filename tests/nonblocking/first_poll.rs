@@ -1,4 +1,4 @@
-//! A timeout starts when its future is first polled.
+//! Tests that a timeout starts when its future is first polled, not when the future is created.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Locks that outlive a function.
+//! Tests async guards, which own a connection and hold a lock until they are released or dropped.
 
 use std::{mem, time::Duration};
 
@@ -133,7 +133,7 @@ async fn a_leaked_guard_keeps_its_lock_and_its_connection_never_returns_to_the_p
     kill(id);
 }
 
-/// bb8 replaces what is closed, in a task.
+/// bb8 spawns a task to replace a closed connection, and spawning needs a runtime.
 #[test]
 fn dropping_a_guard_outside_its_runtime_does_not_shrink_the_pool() {
     let runtime = Runtime::new().unwrap();

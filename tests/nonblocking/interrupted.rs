@@ -1,5 +1,5 @@
-//! `KILL QUERY` at the statements of an async section, several times in a row: the outcome is right, and the session
-//! lives.
+//! Interrupts the statements of an async section as `KILL QUERY` would, several times in a row. The result must be
+//! correct, and the session must survive unless the retries run out.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ impl Interrupted {
         (Self { proxy, times, name: fresh("interrupted"), session, wait_timeout }, conn)
     }
 
-    /// From now on. May end a section's work.
+    /// Interrupts the next `self.times` statements that contain `sql`. Returns `Ok`, so that a section's closure can
+    /// end with this call.
     fn interrupt(&self, sql: &str) -> Outcome<()> {
         self.proxy.interrupt(self.times, sql);
         Ok(())
@@ -53,7 +54,8 @@ impl Interrupted {
         self.lock().reentrant().idle_limit(SOON * 2)
     }
 
-    /// It was interrupted, nothing is held, and the session is as it was.
+    /// Asserts that all planned interruptions happened, that the lock is free, and that `conn` still has its original
+    /// session and `wait_timeout`.
     async fn assert_recovered(&self, place: &str, conn: &mut AsyncDbConnection) {
         assert_eq!(self.proxy.interrupted(), self.times, "{place}");
         assert_free(&self.name);
@@ -187,7 +189,8 @@ async fn an_interrupted_rollback_is_retried() {
     }
 }
 
-/// diesel-async sends no `ROLLBACK` after it. In the pool, the next `BEGIN` would commit what the closure has written.
+/// diesel-async sends no `ROLLBACK` after a failed `COMMIT`. On a pooled connection, the next user's `BEGIN` would then
+/// commit the closure's writes.
 #[tokio::test]
 async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     for times in TIMES {
@@ -207,7 +210,7 @@ async fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     }
 }
 
-/// Diesel's own statement is interrupted, and so is every attempt of the crate at a `ROLLBACK`.
+/// The proxy interrupts Diesel's own `COMMIT` or `ROLLBACK`, and then each of this crate's attempts to roll back.
 #[tokio::test]
 async fn a_transaction_that_cannot_be_rolled_back_is_not_committed_by_the_next_begin() {
     for outcome in [Ok(()), Err(diesel::result::Error::NotFound)] {
@@ -225,7 +228,8 @@ async fn a_transaction_that_cannot_be_rolled_back_is_not_committed_by_the_next_b
     }
 }
 
-/// The transaction around it may commit what the closure has written.
+/// The caller must learn that the rollback failed, because committing the outer transaction would also commit the
+/// closure's writes.
 #[tokio::test]
 async fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_error_of_the_closure() {
     let (interrupted, conn) = Interrupted::new(1).await;
@@ -236,7 +240,8 @@ async fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_error_of_th
     assert!(matches!(reported, Err(diesel::result::Error::DatabaseError(..))), "{reported:?}");
 }
 
-/// The session lives, so its release could succeed although the loss was reported.
+/// Interrupted pings don't end the session by themselves, so the release could succeed even though the closure was told
+/// that the lock is lost.
 #[tokio::test]
 async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, mut conn) = Interrupted::new(ATTEMPTS).await;
@@ -244,7 +249,7 @@ async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
         interrupted.interrupt("")?;
         let computes = conn.keep_alive_while(SOON, async |watch| {
             until("the loss", || watch.is_lost() && !is_alive(interrupted.session)).await;
-            // A computation may outlast the pings.
+            // Keep the closure running for a while after the pings have stopped, as a real computation might.
             tokio::time::sleep(Duration::from_millis(200)).await;
         });
         computes.await;

@@ -1,4 +1,4 @@
-//! What an async section writes to the log.
+//! Tests what an async section writes to the log.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -12,7 +12,7 @@ use testkit::{
 };
 use tokio::runtime::Runtime;
 
-/// Returns the levels of what `work` logs, also if it panics.
+/// Runs `work` and returns the levels of its log entries, even if it panics.
 fn levels_of(work: impl AsyncFnOnce(NamedLock)) -> Vec<Level> {
     let (runtime, lock) = (Runtime::new().unwrap(), NamedLock::new(fresh("log")).unwrap());
     let entries = logged(|| drop(catch_unwind(AssertUnwindSafe(|| runtime.block_on(work(lock))))));

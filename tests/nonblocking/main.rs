@@ -1,5 +1,5 @@
-//! Sections on the connections of `diesel-async`, on a real server: `TEST_SERVER=mariadb` (the default) or
-//! `TEST_SERVER=mysql`.
+//! Tests sections on `diesel-async` connections against a real server. Select the server with `TEST_SERVER=mariadb`
+//! (the default) or `TEST_SERVER=mysql`.
 
 #[cfg(feature = "migrations")]
 mod character_sets;

@@ -1,4 +1,4 @@
-//! The pool mobc.
+//! Tests sections on connections from a mobc pool.
 
 use diesel_async::pooled_connection::mobc;
 use diesel_named_lock::{

@@ -1,4 +1,5 @@
-//! Closures that leave their connection at odds with the server: it still returns something else, or will for long.
+//! Tests closures that leave their connection out of sync, with a response that is unread or that will take a long time
+//! to arrive.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,7 +28,7 @@ use testkit::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-/// More than anybody reads within the time limit of a release.
+/// A query that returns more rows than a client can read within the time limit of a release.
 const MANY_ROWS: &str =
     "SELECT REPEAT('x', 1000000) AS number FROM information_schema.COLUMNS a, information_schema.COLUMNS b";
 
@@ -40,7 +41,8 @@ async fn leave_rows_unread(conn: &mut impl NamedLockConnection<Db>, name: &str) 
     assert!(matches!(outcome, Err(NamedLockError::Lost { .. })), "{outcome:?}");
 }
 
-/// The last `KILL` can't be sent then, so the connection is closed.
+/// The unread rows keep the section from sending even a `KILL` for its own session, so the section has to close the
+/// connection.
 #[tokio::test]
 async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock() {
     let (name, mut plain, pool) = (fresh("unread"), connect().await, deadpool_of(1));
@@ -52,7 +54,8 @@ async fn a_section_whose_closure_leaves_rows_unread_is_lost_and_frees_its_lock()
     assert_free_soon(&name);
 }
 
-/// The next task does not wait for a statement that may take long.
+/// Runs a section that drops an `UPDATE` while it waits for a row lock. Asserts that the section is lost, and that the
+/// next section runs although the row is still locked.
 async fn assert_next_task_runs_after_a_dropped_statement<P: ConnectionPool<Db>>(pool: P) {
     let (name, locks, mut other) = (fresh("stuck"), NamedLockPool::new(pool), connect().await);
     let table = table(&mut other).await;
@@ -97,7 +100,8 @@ async fn the_next_task_does_not_wait_for_a_dropped_statement_on_deadpool() {
     assert_next_task_runs_after_a_dropped_statement(deadpool_of(2)).await;
 }
 
-/// The driver takes it for the statement that is prepared next, if that has as many parameters.
+/// After a cancelled prepare, the driver mistakes the cancelled statement for the next one that it prepares. It would
+/// execute the wrong statement if both had the same number of parameters.
 #[tokio::test]
 async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_the_release() {
     let (name, mut conn, mut other) = (fresh("prepared"), connect_slowly_to(server().tcp_url()).await, connect().await);
@@ -117,7 +121,8 @@ async fn a_statement_cancelled_during_its_prepare_is_not_executed_in_place_of_th
     assert_eq!(number(&mut other, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
 
-/// In debug builds, `diesel-async` panics at the next statement of a transaction.
+/// After a dropped `SAVEPOINT`, a debug build of diesel-async would panic at the next statement that begins or ends a
+/// transaction.
 #[tokio::test]
 async fn dropping_a_savepoint_statement_fails_the_transaction_without_a_panic() {
     let (name, mut conn) = (fresh("savepoint"), connect_slowly_to(server().tcp_url()).await);

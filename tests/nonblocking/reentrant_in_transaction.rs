@@ -1,4 +1,4 @@
-//! Functions with re-entrant sections can be called inside the transaction of an outer section.
+//! Tests that a re-entrant section can run inside the transaction of an outer section.
 
 use diesel::result::{Error, QueryResult};
 use diesel_async::SimpleAsyncConnection;

@@ -1,4 +1,4 @@
-//! Round trips, counted by the server itself. No timing.
+//! Tests how many round trips an async section takes, using the server's own status counters.
 
 use diesel::{QueryableByName, sql_query, sql_types::Text};
 use diesel_async::RunQueryDsl;
@@ -19,8 +19,8 @@ struct Counter {
     value: String,
 }
 
-/// What a session has sent to its server: statements executed, each of them a round trip; those prepared and those
-/// closed, each one more; and sessions killed.
+/// A session's numbers of executed statements, prepared statements, closed statements and `KILL` statements, in that
+/// order.
 type Counts = [i64; 4];
 
 async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {
@@ -32,12 +32,14 @@ async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {
     counts
 }
 
-/// What happened between the last two, besides what the counting itself adds.
+/// Returns the increase from the second reading of the counters to the third. Subtracts the cost of one reading, which
+/// is the increase from the first to the second.
 fn without_counting_overhead([first, second, third]: [Counts; 3]) -> Counts {
     std::array::from_fn(|index| third[index] - second[index] - (second[index] - first[index]))
 }
 
-/// How much `work` adds, on a connection that it has been on before.
+/// Runs `work` twice on one connection, and returns the counts of the second run. The first run prepares the
+/// statements.
 async fn round_trips_of(work: impl AsyncFn(AsyncDbConnection) -> AsyncDbConnection) -> Counts {
     let mut conn = work(connect().await).await;
     let counting = [statement_counts(&mut conn).await, statement_counts(&mut conn).await];
@@ -99,10 +101,10 @@ async fn ten_locks_are_acquired_by_one_round_trip_and_released_by_another() {
 
 #[tokio::test]
 async fn a_hand_off_is_one_round_trip() {
-    // On a busy machine, two sections may take longer than the lock goes from task to task by default.
+    // Raise `max_hand_off_time`, because two sections may take longer than its default on a busy machine.
     let locks = NamedLockPool::builder(bb8_of(1).await).max_hand_off_time(LONG).build();
     let name = fresh("cost_hand_off");
-    // Each of them counts inside of its closure; between two, the lock is handed on.
+    // Each section reads the counters inside its closure, so only a hand-off lies between the readings of two sections.
     let section = async |followers: usize| {
         let section = locks.with_named_lock(&*name, SOON, async |conn| {
             let counting = [statement_counts(conn).await, statement_counts(conn).await];
@@ -111,7 +113,7 @@ async fn a_hand_off_is_one_round_trip() {
         });
         section.await.unwrap()
     };
-    // The first hand-off prepares its query.
+    // Measure the second hand-off, because the first one also prepares its query.
     let (_, [first, second], [third, _]) = join!(section(2), section(1), section(0));
     assert_eq!(without_counting_overhead([first, second, third]), [1, 0, 0, 0]);
 }

@@ -1,4 +1,4 @@
-//! What a section does if nobody drops it.
+//! Tests async sections that run to their end without being dropped.
 
 use std::{
     future::{Ready, poll_fn},
@@ -200,7 +200,7 @@ async fn a_section_returns_its_value_and_lost_if_the_closure_releases_the_lock_w
 
 #[tokio::test]
 async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
-    // On a busy machine, pings may be seconds late.
+    // The idle limit is long because pings may be seconds late on a busy machine.
     let (name, limit, mut conn) = (fresh("idle"), Duration::from_secs(6), connect().await);
     let lock = NamedLock::new(&*name).unwrap().idle_limit(limit);
     let kept = lock.run(&mut conn, async |conn| {
@@ -232,8 +232,8 @@ async fn dropping_keep_alive_while_between_two_pings_keeps_the_section_and_the_s
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
                 let start = Instant::now();
-                // Polled right after the pings: since the start, one of them was sent and got a response, and no other
-                // one is under way.
+                // This future is polled right after the future that sends the pings. If the silence is shorter than the
+                // time since `start`, a ping has been answered and no other ping is in flight.
                 poll_fn(|_| -> Poll<()> {
                     let elapsed = start.elapsed();
                     has_response.store(watch.silent_for() < elapsed, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Statements that the closure itself drops, as by `timeout(statement)`, at random moments.
+//! Tests closures that drop one of their own statements at a random moment, as `tokio::time::timeout` would.
 
 use diesel::{QueryResult, sql_query};
 use diesel_async::RunQueryDsl;
@@ -47,7 +47,8 @@ impl Statement {
     }
 }
 
-/// What the closure asks this crate afterwards: the truth, or nothing.
+/// Randomly calls `still_holds`, runs a re-entrant section, or does nothing. After a dropped statement, these calls may
+/// fail but must not return a wrong result.
 async fn use_lock_after_drop<C: NamedLockConnection<Db>>(conn: &mut C, lock: &NamedLock) {
     match fastrand::u8(..3) {
         0 => {}
@@ -57,7 +58,8 @@ async fn use_lock_after_drop<C: NamedLockConnection<Db>>(conn: &mut C, lock: &Na
         }
         _ => {
             let inner = lock.clone().reentrant();
-            // What it returns may be any error; that it runs its closure on a connection out of step may not be.
+            // The inner section may return any error, but it must not run its closure on a connection that is out of
+            // sync.
             let _: Result<(), NamedLockError> = inner.run(conn, async |conn| check_response(conn).await).await;
         }
     }
@@ -95,7 +97,7 @@ async fn drop_statements<S: Source>(source: S) {
             Err(NamedLockError::Lost { .. } | NamedLockError::TransactionLeftOpen { .. }) if is_dropped => {}
             other => panic!("{statement:?}, {drop_point:?}: {other:?}"),
         }
-        // In step, or refused.
+        // The next section must either find the connection in sync or fail with `Broken`.
         match lock.run(&mut conn, async |conn| check_response(conn).await).await {
             Ok(()) => {}
             Err(NamedLockError::Broken { .. }) if is_dropped => {}

@@ -1,4 +1,4 @@
-//! Guards that are kept alive, and learn by themselves that their lock is lost.
+//! Tests `keep_alive`, which pings a guard's session in the background and detects the loss of its lock.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ async fn acquire(name: &str, idle_limit: Duration) -> NamedLockGuard<AsyncDbConn
 
 #[tokio::test]
 async fn a_watched_guard_keeps_its_lock_beyond_its_idle_limit() {
-    // On a busy machine, pings may be seconds late.
+    // The idle limit is long because pings may be seconds late on a busy machine.
     let (name, limit) = (fresh("kept"), Duration::from_secs(6));
     let watched = acquire(&name, limit).await.keep_alive(Duration::from_millis(300)).await.unwrap();
     assert!(timeout(limit + limit / 3, watched.lost()).await.is_err(), "it is not lost");
@@ -47,13 +47,14 @@ async fn a_watched_guard_detects_a_killed_session_and_its_release_returns_lost()
 #[tokio::test]
 async fn a_network_partition_counts_as_a_loss_once_the_idle_limit_may_have_expired() {
     let (name, proxy) = (fresh("silent"), Proxy::to(server()));
-    // Otherwise the client goes to the server's Unix socket, past the proxy.
+    // Without `prefer_socket=false`, the driver would switch to the server's Unix socket and bypass the proxy.
     let url = format!("{}?prefer_socket=false", proxy.url());
     let conn = AsyncDbConnection::establish(&url).await.unwrap();
     let lock = NamedLock::new(&*name).unwrap().idle_limit(Duration::from_secs(5));
     let watched = lock.acquire(conn).await.unwrap().keep_alive(PING_INTERVAL).await.unwrap();
     proxy.partition();
-    // If this thread runs late, `timeout` sees the loss before it looks at the time.
+    // A stall of this thread can't cause a false failure, because `timeout` polls `lost()` before it checks the
+    // deadline.
     let noticed = timeout(Duration::from_secs(9), watched.lost()).await;
     noticed.expect("the silence is noticed, and not only by the time limit of a response");
     drop(watched);

@@ -1,4 +1,4 @@
-//! `run_within`: the connection is inside a value of the application, and the closure gets that value.
+//! Tests `run_within`, whose closure receives an application's value that contains the connection.
 
 use std::{future::pending, sync::Arc};
 

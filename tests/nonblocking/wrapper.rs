@@ -1,4 +1,4 @@
-//! The blocking sections on an async connection: `AsyncConnectionWrapper`.
+//! Tests the blocking API on an async connection that is wrapped in `AsyncConnectionWrapper`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -53,7 +53,7 @@ fn a_panic_in_the_closure_releases_the_lock_and_the_connection_stays_usable() {
     conn.with_named_lock(&*name, SOON, |_| Ok::<_, NamedLockError>(())).unwrap();
 }
 
-/// diesel-async sends no `ROLLBACK` after it.
+/// diesel-async sends no `ROLLBACK` after a failed `COMMIT`, so this crate has to send one.
 #[test]
 fn a_transaction_whose_commit_is_interrupted_is_rolled_back() {
     let (proxy, table) = (InterruptingProxy::to(server().tcp_url()), fresh("commit"));
@@ -94,7 +94,7 @@ async fn connecting_panics_on_a_runtime_thread_but_a_section_works_in_spawn_bloc
     spawn_blocking(section).await.unwrap();
 }
 
-/// diesel-async never closes a statement that it has cached, so each further one would stay on the server.
+/// diesel-async never closes a statement that it has cached, so caching a statement again would leak one on the server.
 #[test]
 fn no_statement_is_cached_again_after_a_failed_statement() {
     let (database, name) = (testkit::database::database(), fresh("no_table"));

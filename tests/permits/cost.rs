@@ -1,4 +1,4 @@
-//! What permits cost, counted by the server.
+//! Tests how many statements permits and shared locks send, using the server's own counters.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use testkit::{
 
 use crate::fixture::*;
 
-/// Of a section, once what it needs is prepared.
+/// Runs a section twice, and returns how many statements the second run executes and prepares.
 fn round_trips(conn: &mut DbConnection, lock: &NamedLock) -> (i64, i64) {
     lock.run(conn, |_| Outcome::Ok(())).unwrap();
     round_trips_of(conn, |conn| lock.run(conn, |_| Outcome::Ok(())).unwrap())
@@ -52,7 +52,8 @@ fn a_reentrant_exclusive_section_costs_fifteen_round_trips_or_two_if_nested() {
         .unwrap();
 }
 
-/// The first in line asks some 20 times a second, once it has waited for a second. Those behind it don't ask at all.
+/// After waiting for a second, the first waiter polls about 20 times a second. The waiters behind it block on the
+/// server and send nothing.
 #[test]
 fn only_the_first_waiter_polls_and_at_a_bounded_rate() {
     let name = fresh("polls");
@@ -62,12 +63,13 @@ fn only_the_first_waiter_polls_and_at_a_bounded_rate() {
     wait_until_waiting(behind.id);
     let waits_since = last_statement(behind.id);
     let first = last_statement(head.id);
-    // With the twelfth, the pauses are as long as they get.
+    // By the twelfth poll, the pause between polls has grown to its maximum of 50 ms.
     wait_until("the first in line to ask again and again", || last_statement(head.id) >= first + 12);
     let (start, before) = (Instant::now(), last_statement(head.id));
     number(&mut connect(), "SELECT SLEEP(1) AS number");
     let (after, pauses) = (last_statement(head.id), start.elapsed().as_millis() / 50);
-    // MariaDB counts the statements of all sessions: other tests', too. So only MySQL's count is a bound from above.
+    // Check the upper bounds only on MySQL. MariaDB's counter also includes the statements of other sessions, such as
+    // those of other tests.
     if is_mysql() {
         assert!(after - before <= pauses as i64 + 1, "{} statements in {pauses} pauses", after - before);
         assert_eq!(last_statement(behind.id), waits_since);

@@ -1,4 +1,4 @@
-//! Sections that hold permits until they are told to end.
+//! Helpers that run sections on other threads, to hold permits or to wait for them.
 
 use std::{
     sync::mpsc::{Sender, channel},
@@ -16,16 +16,17 @@ pub fn permits(name: &str, count: u32) -> Permits {
     Permits::new(name, count).unwrap()
 }
 
-/// The names of the server's locks that permits of this name are made of.
+/// Returns the name of a slot, which is the named lock on the server that represents one permit.
 pub fn slot(name: &str, slot: u32) -> String {
     format!("{name}:permit#{slot}")
 }
 
+/// Returns the name of the turnstile, which is the named lock that a section must hold while it tries the slots.
 pub fn turnstile(name: &str) -> String {
     format!("{name}:permit#wait")
 }
 
-/// A section in a thread of its own.
+/// A section that holds its lock on another thread until [`Holding::end`] is called.
 pub struct Holding {
     pub id: u64,
     end: Sender<()>,
@@ -40,7 +41,7 @@ impl Holding {
     }
 }
 
-/// Returns when the section holds the lock.
+/// Starts a section on another thread, and returns once that section holds `lock`.
 pub fn hold(lock: NamedLock) -> Holding {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -64,7 +65,7 @@ fn spawn_holder(lock: NamedLock, mut conn: DbConnection) -> (std::sync::mpsc::Re
     (holding, (end, thread))
 }
 
-/// A section that waits.
+/// A section on another thread that may still be waiting for its lock.
 pub struct Waiting {
     pub id: u64,
     thread: JoinHandle<(Outcome<()>, DbConnection)>,
@@ -80,7 +81,7 @@ impl Waiting {
     }
 }
 
-/// Starts a section, which does nothing.
+/// Starts a section with an empty closure on another thread, and returns without waiting for it.
 pub fn start(lock: NamedLock) -> Waiting {
     let mut conn = connect();
     let id = id(&mut conn);
@@ -88,7 +89,8 @@ pub fn start(lock: NamedLock) -> Waiting {
     Waiting { id, thread }
 }
 
-/// Returns when the section is first in line: it holds the turnstile.
+/// Starts a section on another thread, and returns once it is the first waiter, which is the one that holds
+/// `turnstile`.
 pub fn start_as_head(lock: NamedLock, turnstile: &str) -> Waiting {
     let waiting = start(lock);
     wait_until("the turnstile to be held", || holder(turnstile) == Some(waiting.id));

@@ -1,4 +1,4 @@
-//! How many sections hold permits at once.
+//! Tests how many sections can hold permits at once, and when a permit becomes free again.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -1,4 +1,4 @@
-//! Permits in the queue of a process.
+//! Tests permits and shared locks that are acquired through a `NamedLockPool`.
 
 use std::{
     sync::{
@@ -77,7 +77,7 @@ fn all_waiting_threads_together_use_one_connection() {
     assert_all_free(&name, 2);
 }
 
-/// Whoever is just acquiring one is not in the way of the others.
+/// A thread that is in the middle of acquiring its permit must not make the other `no_wait` threads fail.
 #[test]
 fn concurrent_no_wait_threads_all_get_a_permit_if_there_are_enough() {
     const COUNT: u32 = 6;
@@ -134,6 +134,7 @@ fn shared_sections_run_concurrently_and_a_later_reader_queues_behind_a_writer() 
     assert!(matches!(nested, Err(NamedLockError::AlreadyHeld { .. })), "{nested:?}");
 }
 
+/// Counts events in a single number: a `WaitedEvent` adds 1, and a `HeldEvent` adds 100.
 #[derive(Debug, Default)]
 struct EventCounts(AtomicU32);
 

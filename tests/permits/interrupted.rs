@@ -1,4 +1,5 @@
-//! `KILL QUERY` at any statement of a section with permits: no healthy session is killed, and nothing stays held.
+//! Tests sections with permits whose statements are interrupted by `KILL QUERY`. Nothing may stay held, and the session
+//! must survive unless the retries run out.
 
 use diesel::prelude::*;
 use diesel_named_lock::{NamedLock, NamedLockError, permits::SharedLock};
@@ -19,7 +20,7 @@ fn kill_query_during_a_wait_returns_interrupted_and_keeps_the_session() {
     let behind = start(permits(&name, 1).permit().timeout(LONG));
     wait_until_waiting(behind.id);
     for waiting in [behind, head] {
-        // Between two statements, it does nothing.
+        // `KILL QUERY` has no effect if it arrives between two statements, so repeat it until the wait ends.
         wait_until("the wait to be interrupted", || {
             kill_query(waiting.id);
             waiting.is_finished()
@@ -34,6 +35,8 @@ fn kill_query_during_a_wait_returns_interrupted_and_keeps_the_session() {
     assert_all_free(&name, 1);
 }
 
+/// Runs sections of `lock` while interrupting each of `statements` in turn. Asserts that every result satisfies
+/// `is_expected` and that the session survives.
 fn interrupt_each(lock: &NamedLock, statements: &[&str], is_expected: impl Fn(&Outcome<()>) -> bool) {
     let proxy = InterruptingProxy::to(server().tcp_url());
     let mut conn = DbConnection::establish(proxy.url()).expect("a connection through the proxy");
@@ -70,7 +73,8 @@ fn an_interrupted_acquire_fails_and_an_interrupted_release_succeeds_and_both_kee
 fn a_session_is_killed_if_the_query_for_its_slots_keeps_failing() {
     let name = fresh("unasked");
     let lock = SharedLock::new(&*name).unwrap();
-    // An inner reader looks for the slot of the outer one, and a writer checks that it is no upgrade.
+    // A re-entrant reader queries which slot the outer reader holds. A writer queries whether its session already holds
+    // a slot. Interrupt each of these queries.
     for (inner, sql) in [(lock.shared().reentrant(), "FIELD(?"), (lock.exclusive(), "<=> CONNECTION_ID())")] {
         let proxy = InterruptingProxy::to(server().tcp_url());
         let mut outer = lock.shared().acquire(DbConnection::establish(proxy.url()).unwrap()).unwrap();

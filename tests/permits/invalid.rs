@@ -1,4 +1,4 @@
-//! Permits that can't exist are refused without a server.
+//! Tests the validation of names and numbers of permits, which needs no server.
 
 use diesel_named_lock::{
     LockName, NamedLockError,

@@ -1,4 +1,4 @@
-//! Several holders at once: permits, and locks that are shared or exclusive.
+//! Tests the locks that allow several holders at once: permits, and locks that are shared or exclusive.
 
 mod cost;
 mod fixture;

@@ -1,4 +1,4 @@
-//! Several permits for one section.
+//! Tests sections that acquire several permits at once.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn one_section_can_hold_all_permits() {
     assert_all_free(&name, 64);
 }
 
-/// While it waits for the second one, nobody else gets the first.
+/// While a section waits for its second permit, no other section may take the first one.
 #[test]
 fn a_section_that_needs_several_permits_is_not_starved() {
     let name = fresh("not_starved");

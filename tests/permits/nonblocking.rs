@@ -1,4 +1,4 @@
-//! The same on async connections.
+//! Tests permits and shared locks on async connections.
 
 use std::{
     future::pending,
@@ -103,7 +103,7 @@ fn shared_guards_coexist_and_exclude_an_exclusive_section() {
     });
 }
 
-/// In line for the turnstile, as the first in line, and in the closure.
+/// Drops three sections: one that waits for the turnstile, one that holds the turnstile, and one that holds a permit.
 #[test]
 fn a_dropped_section_frees_the_turnstile_and_its_permit() {
     let name = fresh("dropped");
@@ -123,7 +123,8 @@ fn a_dropped_section_frees_the_turnstile_and_its_permit() {
             pending::<()>().await;
             Outcome::Ok(())
         });
-        // Otherwise what it has sent may be executed after its end.
+        // Drop the section only once it holds the permit. If it were dropped earlier, the server could still execute
+        // its acquire after the checks below.
         drop_once(section, "the permit is held", || holder(&slot(&name, 1)) == Some(third_id)).await;
     });
     assert_free_soon(&slot(&name, 1));

@@ -1,4 +1,4 @@
-//! Sections that would be wrong, or wait for ever.
+//! Tests that a section is refused if it would be unsafe or would wait forever.
 
 use diesel::{connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{ConnectionId, NamedLockError, permits::SharedLock};
@@ -41,7 +41,7 @@ fn nesting_shared_or_exclusive_sections_of_one_lock_is_refused() {
     }
 }
 
-/// Neither waits for the other.
+/// An upgrade is an exclusive section inside a shared section of the same lock.
 #[test]
 fn an_upgrade_is_refused_without_waiting_for_other_readers_or_writers() {
     let (mut conn, name) = (connect(), fresh("upgrade_contended"));

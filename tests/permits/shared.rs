@@ -1,4 +1,4 @@
-//! Locks that are shared or exclusive.
+//! Tests `SharedLock`, which is held either by several readers or by one writer.
 
 use std::{
     sync::atomic::{AtomicI32, AtomicU32, Ordering},
@@ -29,7 +29,7 @@ fn assert_all_free(name: &str) {
 #[test]
 fn shared_sections_run_concurrently_and_exclusive_sections_run_alone() {
     let name = fresh("beside");
-    // -1 is one exclusive section.
+    // `running` counts the shared sections that are running, and is -1 while an exclusive section runs.
     let (running, most, exclusive) = (AtomicI32::new(0), AtomicI32::new(0), AtomicU32::new(0));
     let wait_for_overlap = || wait_until("two shared sections to run at once", || most.load(Ordering::SeqCst) > 1);
     thread::scope(|scope| {
@@ -53,7 +53,8 @@ fn shared_sections_run_concurrently_and_exclusive_sections_run_alone() {
         for _ in 0..2 {
             scope.spawn(|| {
                 let (mut conn, lock) = (connect(), lock(&name).exclusive().timeout(LONG));
-                // A waiting writer would keep the second reader out.
+                // Start writing only after two readers have overlapped, because a waiting writer would keep the second
+                // reader out.
                 wait_for_overlap();
                 for _ in 0..5 {
                     let outcome: Outcome<()> = lock.run(&mut conn, |_| {
@@ -126,7 +127,7 @@ fn a_killed_exclusive_section_frees_all_of_its_locks_and_is_lost() {
     let lost = writer.end();
     assert!(matches!(lost, Err(NamedLockError::Lost { .. })), "{lost:?}");
     reader.end().unwrap();
-    // The server releases the locks of a killed session one by one.
+    // Wait for the killed session to end, because the server releases its locks one by one.
     wait_until("the killed session to be gone", || !is_alive(killed));
     assert_all_free(&name);
 }

@@ -1,4 +1,4 @@
-//! Waiting for a permit: in the server's order, until the timeout.
+//! Tests the order in which waiting sections get a permit, and how their waits time out.
 
 use std::{
     sync::{Mutex, mpsc},
@@ -71,7 +71,8 @@ fn when_the_first_waiter_times_out_the_next_waiter_gets_the_turnstile() {
         let mut conn = connect();
         let (head, turnstile) = (id(&mut conn), turnstile(&name));
         let (queued, next) = mpsc::channel();
-        // The hook runs on the thread of the first in line, which therefore can't time out before the next one waits.
+        // The hook runs on the first waiter's thread, so the first waiter can't time out until the hook has queued a
+        // second waiter.
         conn.set_instrumentation({
             let (turnstile, mut permit) = (turnstile.clone(), Some(permits(&name, 1).permit().timeout(LONG)));
             move |event: InstrumentationEvent<'_>| {
@@ -137,7 +138,7 @@ fn try_run_returns_none_only_while_no_permit_is_free() {
     assert_eq!(permit.try_run(&mut conn, |_| Outcome::Ok(7)).unwrap(), Some(7));
 }
 
-/// MariaDB has no such limit for `SELECT` only; its `max_statement_time` interrupts every wait.
+/// MariaDB has no time limit that applies only to `SELECT`. Its `max_statement_time` interrupts every wait.
 #[test]
 fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     if !is_mysql() {
@@ -145,15 +146,16 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     }
     let name = fresh("limited");
     let (holding, mut conn) = (hold(permits(&name, 1).permit()), connect());
-    // The last of these polls take far longer than the limit.
+    // Free the permit only before the 15th poll. By then, each poll sleeps for much longer than the limit of 1 ms.
     conn.set_instrumentation(before_statement(15, "SLEEP(", move || holding.end().unwrap()));
     conn.batch_execute("SET max_execution_time = 1").unwrap();
-    // The limit would apply to the release, so the closure lifts it.
+    // The closure removes the time limit, which would otherwise also apply to the release.
     let lift = |conn: &mut DbConnection| conn.batch_execute("SET max_execution_time = 0");
     permits(&name, 1).permit().timeout(LONG).run(&mut conn, lift).unwrap();
 }
 
-/// The larger number is the bound of both.
+/// If two programs configure different numbers of permits for one name, the larger number limits their holders in
+/// total.
 #[test]
 fn a_holder_beyond_the_configured_number_of_permits_is_logged_as_a_warning() {
     let name = fresh("numbers");

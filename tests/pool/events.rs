@@ -1,4 +1,4 @@
-//! What an application's event handler is told.
+//! Tests the events that a `NamedLockPool` reports to the application's handler.
 
 use std::{
     any::Any,
@@ -32,7 +32,7 @@ impl EventLog {
     }
 }
 
-/// Shares what it is told with the test.
+/// An event handler that records each event in an `EventLog`, which the test can read.
 #[derive(Debug)]
 pub struct Handler(pub Arc<EventLog>);
 
@@ -102,10 +102,10 @@ fn a_hand_off_is_reported_with_its_count() {
     assert_eq!(event_log, expected);
 }
 
-/// A section that has waited on the server for long still hands off its lock.
+/// A section that has waited on the server for longer than `max_hand_off_time` must still hand off its lock.
 #[test]
 fn max_hand_off_time_counts_from_the_grant_of_the_lock() {
-    /// The hand-off comes within it, on a busy machine, too.
+    /// This is long enough for the hand-off to happen in time, even on a busy machine.
     const MAX_HAND_OFF_TIME: Duration = Duration::from_secs(3);
     let event_log = Arc::new(EventLog::default());
     let handler = Box::new(Handler(event_log.clone()));
@@ -200,14 +200,13 @@ fn a_panicking_handler_leaves_the_lock_free_and_the_queue_usable() {
     }
 }
 
-/// Panics in front of every third section.
 #[derive(Debug, Default)]
 struct PanicsAtEveryThirdSection(AtomicU32);
 
 impl HandleLockEvent for PanicsAtEveryThirdSection {
     fn handle_waited(&self, _: WaitedEvent<'_>) {
         if self.0.fetch_add(1, SeqCst) % 3 == 2 {
-            // So that those before it wait for their proof.
+            // Give the previous section time to start waiting for the confirmation of its hand-off.
             thread::sleep(TIME_TO_RETURN);
             panic_on_purpose();
         }

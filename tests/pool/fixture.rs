@@ -1,4 +1,4 @@
-//! Threads in line for one lock, in a known order.
+//! Helpers that build pools and queue threads for one lock in a known order.
 
 use std::{
     sync::{
@@ -23,18 +23,20 @@ pub fn pool(size: u32) -> Pool<Manager> {
     Pool::builder().max_size(size).connection_timeout(SOON).build(Manager::new(server().url())).expect("a pool")
 }
 
-/// For sections with a short timeout, which would end in `NoConnection` if the ping of their checkout stalled.
+/// Returns a pool that doesn't ping a connection at checkout. Use it for sections with a short timeout, which would
+/// fail with `NoConnection` if the ping stalled.
 pub fn pool_without_ping(size: u32) -> Pool<Manager> {
     let builder = Pool::builder().max_size(size).test_on_check_out(false).connection_timeout(SOON);
     builder.build(Manager::new(server().url())).expect("a pool")
 }
 
-/// Never out of hand-offs.
+/// Returns a `NamedLockPool` whose limits on hand-offs are too high for a test to reach.
 pub fn with_unlimited_hand_offs(size: u32) -> Locks {
     NamedLockPool::builder(pool(size)).max_hand_offs(1000).max_hand_off_time(SOON * 10).build()
 }
 
-/// The same with group confirmation.
+/// Returns a `NamedLockPool` with group confirmation, and with limits on hand-offs that are too high for a test to
+/// reach.
 pub fn with_group_confirmation<M: ManageConnection>(pool: Pool<M>) -> NamedLockPool<M> {
     let builder = NamedLockPool::builder(pool).max_hand_offs(1000).max_hand_off_time(SOON * 10);
     builder.group_confirmation().build()
@@ -54,8 +56,10 @@ pub fn wait_until_queued(locks: &Locks, name: &LockName, threads: usize) {
     wait_until(&format!("{threads} threads to be in line"), || locks.waiting(name) == threads);
 }
 
-/// The first thread runs `first` only when all others are in line behind it, each of which runs `other` with its
-/// number. They have the time that a long line takes on a busy machine.
+/// Acquires the lock on one thread, queues `others` more threads behind it, and then runs `first` in the holder's
+/// section. Each queued thread runs `other` with its position in the queue, counted from 0.
+///
+/// The timeouts are long enough for a long queue on a busy machine.
 pub fn run_queued<A: Send, B: Send>(
     locks: &Locks,
     name: &LockName,
@@ -91,13 +95,13 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// How many statements this session has sent, with this one.
+/// Returns how many statements the session has executed, including the one that reads this count.
 fn queries(conn: &mut Conn) -> i64 {
     session_status(conn, "Questions")
 }
 
-/// How many statements come between one thread's and those of the thread that is `stride` hand-offs behind it, on the
-/// same session. The threads in between do nothing.
+/// Hands off the lock `hand_offs` times on one session. Splits the hand-offs into batches of `stride`, and returns how
+/// many statements each batch took. The closures send nothing, except to read the session's counter between batches.
 pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize, stride: usize) -> Vec<i64> {
     warm_up(locks, name);
     let sample = |conn: &mut Conn| (id(conn), queries(conn));
@@ -120,7 +124,8 @@ pub fn round_trips_of_hand_offs(locks: &Locks, name: &LockName, hand_offs: usize
     between
 }
 
-/// Has the statement of the hand-off prepared, on every connection.
+/// Prepares the hand-off's query on every connection of the pool, by running a re-entrant section, which uses the same
+/// query.
 fn warm_up(locks: &Locks, name: &LockName) {
     let mut conns: Vec<_> = (0..locks.pool().max_size()).map(|_| locks.pool().get().unwrap()).collect();
     for conn in &mut conns {
@@ -128,7 +133,6 @@ fn warm_up(locks: &Locks, name: &LockName) {
     }
 }
 
-/// For when all of them get their turn.
 #[track_caller]
 pub fn assert_all_ok<A, B>((first, others): (Outcome<A>, Vec<Outcome<B>>)) {
     for outcome in [first.map(drop)].into_iter().chain(others.into_iter().map(|other| other.map(drop))) {
@@ -136,7 +140,7 @@ pub fn assert_all_ok<A, B>((first, others): (Outcome<A>, Vec<Outcome<B>>)) {
     }
 }
 
-/// What happened, in order, as several threads tell it.
+/// A list to which several threads append, so that a test can check the order of events.
 #[derive(Default)]
 pub struct Log<T>(Mutex<Vec<T>>);
 
@@ -150,16 +154,19 @@ impl<T: Clone> Log<T> {
     }
 }
 
-/// Enough for a thread that waits for nothing to return, most of the time.
+/// How long to sleep so that another thread can return from its section. This is usually enough if that thread is not
+/// blocked.
 pub const TIME_TO_RETURN: Duration = Duration::from_millis(20);
 
-/// What came of the sections in front of one that is long: two of them are quick.
+/// Lets the last section of [`behind_a_quick_section`] see whether the section before it has returned to its caller.
 pub struct QuickSection {
     pub returned: AtomicBool,
 }
 
-/// Two quick sections, of which the second may be handed on ahead of its proof, and one behind them that runs `last`.
-/// Returns the second's outcome, and what `last` returned.
+/// Queues three sections, of which the third runs `last`. The second section has an empty closure, so it may hand off
+/// the lock without a confirmation.
+///
+/// Returns the results of the second section and of the third section's thread.
 pub fn behind_a_quick_section<M, T: Send>(
     locks: &NamedLockPool<M>,
     name: &LockName,

@@ -1,4 +1,5 @@
-//! Hand-offs that are proven later, several by one response of the server.
+//! Tests group confirmation, with which a section hands off its lock at once. A later response from the server then
+//! confirms several hand-offs together.
 
 use std::{
     panic,
@@ -28,14 +29,15 @@ use crate::fixture::*;
 
 #[test]
 fn one_round_trip_confirms_up_to_eight_hand_offs() {
-    // One connection, so that no section asks by itself.
+    // The pool has only one connection, so that a section can't use a second one to query the server for its own
+    // confirmation.
     let (locks, name) = (with_group_confirmation(pool(1)), lock_name("one_for_several"));
     let round_trips = round_trips_of_hand_offs(&locks, &name, 24, 1);
     assert!(round_trips[0] == 1 && round_trips.iter().all(|&count| count <= 1), "{round_trips:?}");
     let longest = round_trips.split(|&count| count == 1).map(<[_]>::len).max().expect("a part");
     assert!(longest <= 7, "{round_trips:?}");
-    // On a busy machine, a section that asks something takes longer than the 5 ms within which it can be handed on
-    // ahead of its proof.
+    // A hand-off skips its confirmation only if the section took less than 5 ms. On a busy machine, a section that runs
+    // a query may take longer, so retry until eight hand-offs share one round trip.
     wait_until("eight hand-offs with one round trip", || {
         let round_trips = round_trips_of_hand_offs(&locks, &name, 24, 8);
         assert!(!round_trips.contains(&0), "{round_trips:?}");
@@ -68,7 +70,6 @@ fn without_an_idle_connection_a_section_waits_for_the_next_section_to_confirm_it
     assert_free(name.as_str());
 }
 
-/// Whose events count as "held" only when that is proven.
 #[test]
 fn a_lost_session_is_also_reported_to_an_earlier_unconfirmed_section() {
     let (locks, name) = (with_group_confirmation(pool(1)), lock_name("lost_together"));
@@ -101,7 +102,8 @@ fn a_panic_does_not_fail_earlier_unconfirmed_sections() {
     });
 }
 
-/// The section before finds the lock free, but the confirmation of the release is still on its way.
+/// A section that awaits its confirmation queries the lock's holder just after a later section has released the lock.
+/// It finds the lock free, but must wait for the result of that release instead of returning `Lost`.
 #[test]
 fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
     for panics in [false, true] {
@@ -113,7 +115,8 @@ fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
         let (locks, name) =
             (with_group_confirmation(pool.build(Manager::new(server().url())).unwrap()), lock_name("releasing"));
         wait_until("a section that asks during the release", || {
-            // Until the release, the section before has no connection to ask on.
+            // Keep the pool's second connection checked out until the release, so that the unconfirmed section can't
+            // query the server earlier.
             let (mut spare, check_ins) = (Some(locks.pool().get().unwrap()), check_ins.clone());
             let (queried, has_queried) = mpsc::channel();
             let (quick, _) = behind_a_quick_section(&locks, &name, move |conn, _| {
@@ -137,7 +140,8 @@ fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
     }
 }
 
-/// A thread that gives up at the last moment leaves a hand-off that nobody takes.
+/// If a thread times out just as the lock is handed to it, nobody takes over the lock. The sections that ran earlier
+/// must still be confirmed.
 #[test]
 fn no_section_is_lost_because_the_next_thread_times_out() {
     let (locks, name) = (with_group_confirmation(pool_without_ping(2)), lock_name("giving_up"));
@@ -155,8 +159,10 @@ fn no_section_is_lost_because_the_next_thread_times_out() {
     assert_free(name.as_str());
 }
 
-/// Three sections, of which the second runs `work` and may be handed on ahead of its proof, and the third is a guard.
-/// Returns the second's outcome, for which it waits while the guard is held.
+/// Queues a section, a second section that runs `work`, and a guard, in that order. The second section may hand off the
+/// lock without a confirmation.
+///
+/// Returns the second section's result and the guard. Panics unless that section returns while the guard is held.
 fn before_a_guard(
     locks: &Locks,
     name: &LockName,
@@ -222,7 +228,8 @@ fn a_section_that_lost_its_session_does_not_wait_for_a_long_section_behind_it() 
     });
 }
 
-/// It would wait for the one behind it, which waits for the lock around it.
+/// One thread nests `inner` inside `outer`, and the thread behind it nests them the other way round. If the first
+/// thread waited for the second to confirm its `inner` section, they would deadlock over `outer`.
 #[test]
 fn a_nested_section_does_not_wait_for_a_later_section_to_confirm_it() {
     let (locks, outer, inner) = (with_group_confirmation(pool(2)), lock_name("around"), lock_name("inside"));
@@ -255,12 +262,13 @@ fn a_nested_section_does_not_wait_for_a_later_section_to_confirm_it() {
     assert!(outcomes.iter().flatten().all(Result::is_ok), "{outcomes:?}");
 }
 
-/// The response of a session that is on another server is no proof, even if there is a session with the same id that
-/// holds the same lock.
+/// A response from a different server must not confirm a hand-off, even if a session there has the same connection id
+/// and holds a lock with the same name.
 #[test]
 fn a_response_from_another_server_does_not_confirm_a_section() {
     let elsewhere = Server::start(Product::wanted()).expect("a second server");
-    // So that the session's id is still to come there, also if no other test has run.
+    // Use up some connection ids on the first server, so that our session gets an id that the second server has not
+    // assigned yet.
     (0..20).for_each(|_| drop(connect()));
     let check_ins = Arc::new(CheckIns::default());
     let manager =
@@ -288,7 +296,7 @@ fn a_response_from_another_server_does_not_confirm_a_section() {
     });
 }
 
-/// Connections to the one server and to the other in turn.
+/// A connection manager that alternates between two servers.
 #[derive(Debug)]
 struct AlternatingManager {
     urls: [String; 2],
@@ -324,7 +332,8 @@ impl HandleEvent for CheckInCounter {
     }
 }
 
-/// A pool gives out the connection that came back last. Returns its session.
+/// Makes the pool's next checkout return its connection to the first server, and returns that connection's id. This
+/// works because r2d2 hands out the most recently returned connection first.
 fn make_next_checkout_use_first_server(locks: &NamedLockPool<AlternatingManager>) -> u64 {
     let mut conns = [locks.pool().get().unwrap(), locks.pool().get().unwrap()];
     let is_first = |conn: &mut _| {
@@ -340,7 +349,8 @@ fn make_next_checkout_use_first_server(locks: &NamedLockPool<AlternatingManager>
     own
 }
 
-/// Has the session of that id hold the lock on a server on which it is still to come.
+/// Connects to `server` until a connection gets the id `session`, and acquires the lock on that connection. The server
+/// must not have assigned that id yet.
 fn hold_with_connection_id(server: &Server, session: u64, name: &str) -> DbConnection {
     for _ in 0..20_000 {
         let mut conn = DbConnection::establish(server.url()).unwrap();
@@ -352,7 +362,7 @@ fn hold_with_connection_id(server: &Server, session: u64, name: &str) -> DbConne
     panic!("the second server has given out more ids than the first one");
 }
 
-/// With two queues, like two processes. A section that returns `Ok` was exclusive.
+/// The two pools have separate queues, so they compete for the lock as two processes would.
 #[test]
 fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
     let (pools, name) = ([(); 2].map(|()| with_group_confirmation(pool(5))), lock_name("killed_at_random"));
@@ -366,7 +376,7 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
                     let mut times = None;
                     let outcome = locks.with_named_lock(name, SOON, |_| {
                         let begun = Instant::now();
-                        // Nothing in the closure finds out that its session is gone.
+                        // The closure only sleeps and sends no query, so it can't notice that its session was killed.
                         thread::sleep(Duration::from_micros(200));
                         times = Some((begun, Instant::now()));
                         Outcome::Ok(())
@@ -378,7 +388,7 @@ fn successful_sections_never_overlap_while_holders_are_killed_at_random() {
                 }
             });
         }
-        // The threads must also end if this one fails, since the scope joins them.
+        // Stop the worker threads even if this thread panics, because the scope waits for them.
         let _done = scopeguard::guard((), |()| done.store(true, SeqCst));
         let (mut killer, start) = (connect(), Instant::now());
         while killed.load(SeqCst) < 50 || (exclusive.load(SeqCst) <= 20 && start.elapsed() < PATIENCE) {

@@ -1,4 +1,4 @@
-//! Locks of a pool that are held for as long as a value lives.
+//! Tests the guards of a `NamedLockPool`, which hold a lock until they are released or dropped.
 
 use std::{
     mem,
@@ -89,7 +89,7 @@ fn a_guard_held_for_longer_than_max_hand_off_time_releases_its_lock_to_another_s
     });
 }
 
-/// Of a pool of one, which would have none for it.
+/// The first guard has the pool's only connection, so the second `acquire` could not check one out.
 #[test]
 fn acquiring_a_guard_times_out_in_the_queue_without_a_checkout() {
     let event_log = Arc::new(EventLog::default());
@@ -104,7 +104,8 @@ fn acquiring_a_guard_times_out_in_the_queue_without_a_checkout() {
     assert_free(name.as_str());
 }
 
-/// The queue would be wrong to take it for a thread that waits for itself.
+/// The queue must not mistake the thread that acquired a guard for its current owner, or it would refuse this wait as a
+/// thread waiting for itself.
 #[test]
 fn a_thread_may_wait_for_a_lock_whose_guard_it_moved_to_another_thread() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_given"));
@@ -119,7 +120,8 @@ fn a_thread_may_wait_for_a_lock_whose_guard_it_moved_to_another_thread() {
     assert_free(name.as_str());
 }
 
-/// A waits for B's lock, and B for the one whose guard A has given away.
+/// The main thread waits for a lock that thread `b` holds, and `b` waits for a guard that the main thread acquired.
+/// That is not a deadlock, because a third thread now owns the guard and releases it.
 #[test]
 fn a_guard_moved_to_another_thread_causes_no_false_deadlock() {
     let (locks, given, other) =
@@ -140,7 +142,6 @@ fn a_guard_moved_to_another_thread_causes_no_false_deadlock() {
     assert_free(other.as_str());
 }
 
-/// As the documentation says.
 #[test]
 fn a_thread_that_waits_for_its_own_guard_waits_until_its_timeout() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_itself"));
@@ -171,7 +172,8 @@ fn a_panic_that_drops_a_guard_leaves_its_lock_to_the_next_thread() {
     assert_healthy(locks.pool(), name.as_str());
 }
 
-/// Raw SQL may have left anything in the session.
+/// Code that panics may have left any state in the session with raw SQL, so the next thread must get a different
+/// session.
 #[test]
 fn a_guard_dropped_by_a_panic_does_not_hand_off_its_session() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("guard_panic_session"));
@@ -263,12 +265,13 @@ fn a_watched_guard_hands_off_its_lock_when_dropped_and_detects_a_killed_session(
     assert_free_soon(name.as_str());
 }
 
-/// The thread that pings it waits on, with the guard and its connection: for a response to a ping, or to the release.
+/// After the drop, the ping thread still has the guard and its connection, and is stuck waiting for the response to a
+/// ping or to the release. The next thread must get the lock anyway.
 #[test]
 fn a_watched_guard_that_is_dropped_in_a_network_partition_leaves_its_lock_to_the_next_thread() {
     for waits_for_loss in [true, false] {
         let (network, name) = (Proxy::to(server()), lock_name("guard_silent"));
-        // So that the silence meets no idle connection.
+        // Open connections only on demand, so that the partition doesn't also cut off an idle connection in the pool.
         let pool = Pool::builder().max_size(2).min_idle(Some(0)).connection_timeout(SOON);
         let locks = NamedLockPool::new(pool.build(Manager::new(network.url())).unwrap());
         let lock = lock(&name).idle_limit(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! A held lock passes to the next thread.
+//! Tests the hand-off, in which a held lock and its connection pass directly to the next waiting thread.
 
 use std::{
     sync::{Arc, mpsc},
@@ -21,7 +21,8 @@ use crate::{
     fixture::*,
 };
 
-/// Nothing but the query whether it is still held: no release, no ping of the pool, no acquire.
+/// A hand-off sends only the query that checks whether the lock is still held. It needs no release, no checkout ping
+/// and no acquire.
 #[test]
 fn a_hand_off_is_one_round_trip_on_the_same_connection() {
     let (locks, name) = (with_unlimited_hand_offs(4), lock_name("one_round_trip"));
@@ -58,7 +59,8 @@ fn another_session_gets_the_lock_next_if_hand_offs_are_disabled() {
     assert_eq!(sections_before_another_session(&locks, &name), 1);
 }
 
-/// How many of eight threads in line come before a session that asks the server while they wait.
+/// Queues eight threads behind a holder, and then makes a session outside the pool wait for the same lock. Returns how
+/// many sections, including the holder's, run before that session gets the lock.
 fn sections_before_another_session(locks: &Locks, name: &LockName) -> usize {
     let order = Log::default();
     thread::scope(|scope| {
@@ -167,7 +169,6 @@ fn a_transaction_left_open_is_not_handed_off() {
     assert_free(name.as_str());
 }
 
-/// A lock that was handed on is a lock like any other: its next section can lose it, and is told so.
 #[test]
 fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
     let (locks, name) = (with_unlimited_hand_offs(2), lock_name("killed_later"));
@@ -186,7 +187,7 @@ fn a_session_killed_after_a_hand_off_fails_only_its_current_section() {
     assert_free(name.as_str());
 }
 
-/// On MySQL, the query whether the lock is held can't tell of the transaction.
+/// On MySQL, the query that confirms a hand-off can't detect an open transaction. On MariaDB, it can.
 #[test]
 fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     let (name, table) = (lock_name("raw"), fresh("raw"));
@@ -210,7 +211,8 @@ fn a_transaction_begun_by_raw_sql_is_handed_off_only_on_mysql() {
     assert_eq!(number(&mut connect(), &rows), Some(0), "rolled back when the connection came back");
 }
 
-/// Any other section would begin without some of its locks, or with one that it does not release.
+/// If a hand-off involved several locks, a re-entrant lock or a shared lock, the next section could lack some of its
+/// locks, or hold a lock that it never releases.
 #[test]
 fn a_lock_is_handed_off_only_between_non_reentrant_sections_over_a_single_lock() {
     let name = fresh("kinds");

@@ -1,4 +1,4 @@
-//! `KILL QUERY` at the query with which a lock is handed on.
+//! Tests hand-offs whose confirmation query is interrupted as if by `KILL QUERY`.
 
 use diesel::r2d2::Pool;
 use diesel_named_lock::pool::NamedLockPool;

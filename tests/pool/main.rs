@@ -1,5 +1,5 @@
-//! `NamedLockPool` against a real server: `TEST_SERVER=mariadb` (the default) or `TEST_SERVER=mysql`, or
-//! `DATABASE_URL`.
+//! Tests `NamedLockPool` against a real server. Select the server with `TEST_SERVER=mariadb` (the default),
+//! `TEST_SERVER=mysql` or `DATABASE_URL`.
 
 mod events;
 mod fixture;

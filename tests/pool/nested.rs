@@ -1,4 +1,4 @@
-//! Sections inside sections.
+//! Tests sections that are nested inside a section of a `NamedLockPool`.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::SeqCst},
@@ -53,7 +53,7 @@ fn a_section_over_another_lock_can_be_nested() {
     assert_free(b.as_str());
 }
 
-/// The server sees nothing of it: neither thread waits there.
+/// Both threads wait in the pool's queue and not on the server, so the server can't detect this deadlock.
 #[test]
 fn one_of_two_threads_that_would_wait_for_each_other_gets_a_deadlock_error() {
     let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("deadlock_a"), lock_name("deadlock_b"));
@@ -78,7 +78,6 @@ fn one_of_two_threads_that_would_wait_for_each_other_gets_a_deadlock_error() {
     assert_free(b.as_str());
 }
 
-/// Who does not wait is in no deadlock.
 #[test]
 fn trying_the_lock_of_a_thread_that_waits_for_this_thread_returns_none_and_no_deadlock() {
     let (locks, a, b) = (with_unlimited_hand_offs(4), lock_name("tried_a"), lock_name("tried_b"));

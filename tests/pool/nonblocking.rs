@@ -1,4 +1,4 @@
-//! Tasks that queue in the process, on the connections of either pool.
+//! Tests the async `NamedLockPool`. Each test runs once on bb8 and once on deadpool.
 
 use std::{
     pin::pin,
@@ -35,7 +35,7 @@ struct EventCounts {
     handed_off: AtomicU32,
     timed_out: AtomicU32,
     lost: AtomicU32,
-    /// Whether each section has waited in the queue, and for a connection.
+    /// For each section, whether it spent any time in the queue, and whether it spent any time on a checkout.
     waited: std::sync::Mutex<Vec<[bool; 2]>>,
 }
 
@@ -171,7 +171,7 @@ async fn drop_during_a_statement<P: ConnectionPool<Db>>(pool: P) {
     });
     until("it to sleep", || holder(&name).is_some_and(|id| is_in_state(id, "User sleep"))).await;
     sleeps.abort();
-    // A test waits for far less than the statement would take.
+    // `until` times out long before the `SLEEP(600)` would end, so this wait succeeds only if the statement is killed.
     until("the lock to be free", || holder(&name).is_none()).await;
     run_empty_section(locks, name).await;
 }
@@ -271,7 +271,8 @@ async fn panic_in_a_raw_transaction<P: ConnectionPool<Db>>(pool: P) {
     });
     assert!(panics.await.unwrap_err().is_panic());
     assert_free(&name);
-    // The row's lock is gone, too, before the pool is asked for its next connection.
+    // `FOR UPDATE` would block if the inserted row were still locked. So this also checks that the transaction has
+    // ended before the pool's next checkout.
     let rows = format!("SELECT COUNT(*) AS number FROM {table} FOR UPDATE");
     assert_eq!(testkit::world::number(&mut connect(), &rows), Some(0));
     let next = async |conn: &mut P::Connection| conn.batch_execute("BEGIN; COMMIT").await;
@@ -343,7 +344,8 @@ async fn queue_for_the_second_lock<P: ConnectionPool<Db>>(pool: P) {
     assert_eq!(events.handed_off.load(Ordering::Relaxed), 0);
 }
 
-/// A timeout that has to expire, but not before its section has entered the queue, even on a busy machine.
+/// A timeout that the test lets expire. It is long enough for the section to enter the queue first, even on a busy
+/// machine.
 const EXPIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn exhaust_the_pool<P: ConnectionPool<Db>>(pool: P) {

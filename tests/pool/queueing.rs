@@ -1,4 +1,4 @@
-//! Waiting in the process.
+//! Tests how threads wait for a lock in the in-process queue of a `NamedLockPool`.
 
 use std::{
     sync::{
@@ -65,7 +65,6 @@ fn threads_are_served_in_the_order_in_which_they_came() {
     assert_eq!(order.entries(), (0..12).collect::<Vec<_>>());
 }
 
-/// Also if every section acquires and releases.
 #[test]
 fn threads_are_served_in_order_if_hand_offs_are_disabled() {
     let (name, order) = (lock_name("fifo_plain"), Log::default());
@@ -105,7 +104,7 @@ fn sections_never_overlap() {
     assert_free(name.as_str());
 }
 
-/// Otherwise the next one would need a second connection, or wait for this one.
+/// If the next thread were woken first, it would need a second connection or would have to wait for the checkout.
 #[test]
 fn a_connection_is_back_in_the_pool_before_the_next_thread_is_woken() {
     static LOCKS: OnceLock<(Locks, LockName)> = OnceLock::new();

@@ -1,4 +1,4 @@
-//! Connections that died in the pool are replaced, and nobody sees it.
+//! Tests that a section replaces a dead pooled connection without returning an error to its caller.
 
 use std::{thread, time::Instant};
 
@@ -17,7 +17,7 @@ use crate::fixture::*;
 
 const SIZE: u32 = 4;
 
-/// All of its connections are idle, and are not looked at when they are checked out.
+/// Returns a pool and the ids of its connections. All connections are idle, and the pool doesn't ping them at checkout.
 fn pool_of_idle_connections() -> (Locks, Vec<u64>) {
     let builder = Pool::builder().max_size(SIZE).test_on_check_out(false).connection_timeout(SOON);
     let pool = builder.build(Manager::new(server().url())).unwrap();
@@ -48,7 +48,8 @@ fn connections_that_were_idle_for_too_long_are_replaced() {
     let ids: Vec<_> = conns
         .iter_mut()
         .map(|conn| {
-            // Nothing is asked afterwards: on a busy machine, it may come too late.
+            // Read the id before shortening `wait_timeout`. On a busy machine, the session could time out before a
+            // later query.
             let own = id(conn);
             sql_query("SET SESSION wait_timeout = 1").execute(conn).unwrap();
             own
@@ -59,7 +60,6 @@ fn connections_that_were_idle_for_too_long_are_replaced() {
     assert_eq!(locks.try_with_named_lock(&name, |_| Outcome::Ok("in")).unwrap(), Some("in"));
 }
 
-/// The replacing takes no longer than the timeout, and says what is wrong.
 #[test]
 fn if_no_connection_can_be_opened_the_section_fails_at_its_own_timeout() {
     let server = test_server::Server::start(server().product()).unwrap();
@@ -68,7 +68,7 @@ fn if_no_connection_can_be_opened_the_section_fails_at_its_own_timeout() {
     let name = lock_name("down");
     locks.with_named_lock(&name, SOON, |_| Outcome::Ok(())).unwrap();
     drop(server);
-    // Long enough for the connections that died, on a busy machine, too.
+    // The timeout is long enough to try each dead connection first, even on a busy machine.
     let (start, timeout) = (Instant::now(), SOON / 2);
     let outcome: Outcome<()> = locks.with_named_lock(&name, timeout, |_| unreachable!("no server"));
     match outcome {
@@ -103,10 +103,11 @@ fn if_every_connection_is_dead_a_section_tries_the_pool_size_plus_one_and_logs_e
     assert_eq!(entries.iter().filter(|entry| entry.level == Level::Warn).count(), 3);
 }
 
-/// Killed while it waits on the server, with others in line behind it: it asks again, and none is stranded.
+/// Kills the session that waits on the server while two other threads are queued behind it. Its thread must wait again
+/// on a new session, and all three threads must get the lock.
 #[test]
 fn a_session_that_is_killed_while_it_waits_is_replaced() {
-    // A database of its own tells its sessions from those of other tests.
+    // The pool uses its own database, so that the process list can distinguish its sessions from those of other tests.
     let (name, database) = (lock_name("waiter_killed"), fresh("waiter_killed"));
     connect().batch_execute(&format!("CREATE DATABASE {database}")).unwrap();
     let customizer = Box::new(UsesDatabase(database.clone()));

@@ -1,4 +1,5 @@
-//! One timeout for queue, checkout and server. The error says where the time went.
+//! Tests that one timeout covers the queue, the checkout and the wait on the server, and that the error reports the
+//! time spent on each.
 
 use std::{
     error::Error,
@@ -67,7 +68,7 @@ fn a_timeout_in_the_queue_reports_the_time_and_the_holder_without_a_checkout() {
 
 #[test]
 fn a_section_on_an_exhausted_pool_fails_for_lack_of_a_connection() {
-    // Most of it is for the checkout, on a busy machine, too.
+    // The timeout is long enough that the checkout takes most of it, even on a busy machine.
     const TIMEOUT: Duration = Duration::from_secs(3);
     let (locks, name) = (with_unlimited_hand_offs(1), lock_name("in_checkout"));
     let _all = locks.pool().get().unwrap();
@@ -88,7 +89,8 @@ fn time_on_the_server_is_reported_with_the_holder() {
     let (locks, name) = (NamedLockPool::new(pool_without_ping(1)), lock_name("on_server"));
     let elsewhere = hold_elsewhere(name.as_str());
     let details = timeout_details(time_out(&locks, &name));
-    // The rest; how much the checkout takes depends on the machine.
+    // Only require that some time was spent on the server, because the checkout's share of the timeout depends on the
+    // machine.
     let on_server = details.waited - details.in_queue - details.in_checkout;
     assert!(details.waited >= SHORT && on_server > Duration::ZERO, "{on_server:?} of {:?}", details.waited);
     assert!(details.in_checkout > Duration::ZERO);
@@ -112,11 +114,10 @@ fn a_timeout_in_the_queue_does_not_name_a_former_holder() {
     });
 }
 
-/// Time that was spent in the queue is not there for the server any more.
 #[test]
 fn the_queue_and_the_server_share_one_timeout() {
     let (locks, name) = (NamedLockPool::new(pool_without_ping(2)), lock_name("one_timeout"));
-    // Long enough that a busy machine does not take as long for what comes after the queue.
+    // The times are long so that, even on a busy machine, the wait that follows the queue stays well below `TIMEOUT`.
     const TIMEOUT: Duration = Duration::from_secs(12);
     const IN_QUEUE: Duration = Duration::from_secs(10);
     let (outcome, after_queue) = thread::scope(|scope| {
@@ -124,7 +125,8 @@ fn the_queue_and_the_server_share_one_timeout() {
             let waiter = scope.spawn(|| locks.with_named_lock(&name, TIMEOUT, |_| unreachable!("never free")));
             wait_until_queued(&locks, &name, 1);
             thread::sleep(IN_QUEUE);
-            // Held elsewhere before the waiter's turn comes.
+            // Move the lock to a session outside the pool, so that the waiter has to wait on the server when its turn
+            // comes.
             release_lock(conn, name.as_str());
             (hold_elsewhere(name.as_str()), waiter, Instant::now())
         });

@@ -1,4 +1,4 @@
-//! Whatever way a section ends, the next thread gets a lock that is truly held, on a connection that is clean.
+//! Tests that, however a section ends, the next thread really holds the lock and gets a clean connection.
 
 use std::{
     sync::{
@@ -19,7 +19,8 @@ use testkit::world::*;
 
 use crate::fixture::*;
 
-/// Runs `first` with a thread in line behind it. What came of it, and whether the next one got the same session.
+/// Runs `first` in a section while another thread is queued for the lock. Returns the section's result, and whether the
+/// queued thread got the same session.
 fn run_before_a_waiter<T: Send>(
     what: &str,
     first: impl FnOnce(&mut Conn, &LockName) -> T + Send,
@@ -58,7 +59,7 @@ fn after_a_release_with_raw_sql_the_next_thread_acquires_the_lock_again() {
     assert!(matches!(outcome, Err(NamedLockError::Lost { source: None, .. })), "{outcome:?}");
 }
 
-/// Handed on with a count of 2, it is free only if the last section releases it twice.
+/// The extra `GET_LOCK` raises the server's count for the lock to 2, so the last section must release the lock twice.
 #[test]
 fn a_lock_acquired_again_with_raw_sql_is_handed_off_and_free_at_the_end() {
     let (outcome, same_session) = run_before_a_waiter("twice", |conn, name| {
@@ -88,7 +89,8 @@ fn after_a_swapped_connection_the_next_thread_gets_another_session() {
     assert!(!same_session);
 }
 
-/// Runs `first` with a thread in line behind it. The section panics, in it or after it; the next one is served.
+/// Runs `first` in a section while another thread is queued for the lock. Asserts that the section panics, either in
+/// `first` or afterwards, and that the queued thread gets the lock.
 fn panic_before_a_waiter(what: &str, first: impl FnOnce(&mut Conn) + Send) {
     let (locks, name) = (with_unlimited_hand_offs(1), lock_name(what));
     let (entered, has_entered) = mpsc::channel();
@@ -133,7 +135,8 @@ fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_po
     assert_eq!(number(&mut connect(), &format!("SELECT COUNT(*) AS number FROM {table}")), Some(0));
 }
 
-/// One of Diesel's (`Instrumentation`), which the query whether the lock is still held calls, too.
+/// Diesel also calls the connection's `Instrumentation` hook for the query that confirms a hand-off, so a hook can
+/// panic in the middle of one.
 #[test]
 fn after_a_hook_panics_during_the_hand_off_the_next_thread_gets_the_lock() {
     for persistent in [false, true] {
@@ -149,7 +152,8 @@ fn after_a_hook_panics_during_the_hand_off_the_next_thread_gets_the_lock() {
     }
 }
 
-/// While a panic unwinds, what is left of a section must not be taken for one that panics.
+/// `thread::panicking()` is true for the whole of a section that runs during unwinding. The pool must not conclude from
+/// that alone that the section itself has panicked.
 #[test]
 fn after_a_section_in_a_destructor_during_a_panic_the_next_thread_holds_the_lock() {
     let (locks, name) = (with_unlimited_hand_offs(1), lock_name("destructor"));

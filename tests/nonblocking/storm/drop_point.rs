@@ -1,4 +1,4 @@
-//! When a future is dropped.
+//! Drops a future at a chosen point of its execution.
 
 use std::{
     future::poll_fn,
@@ -9,19 +9,20 @@ use std::{
 
 use tokio::time::timeout;
 
-/// Polls are counted, so that every await is met, however fast the machine is.
+/// The point at which a future is dropped. Two variants count polls instead of time, so that they reach every await
+/// however fast the machine is.
 #[derive(Debug, Clone, Copy)]
 pub enum DropPoint {
     Never,
     After(Duration),
-    /// Right after so many polls: a statement was sent.
+    /// Drop the future right after this many polls, when it has just sent a statement.
     Polls(u32),
-    /// When the next poll is due: its response is there, and nobody has read it.
+    /// Drop the future when it is woken after this many polls. Its response has then arrived but is still unread.
     Unread(u32),
 }
 
 impl DropPoint {
-    /// For a future that is polled about so many times.
+    /// Returns a random drop point for a future that needs about `polls` polls to complete.
     pub fn random(polls: u32) -> Self {
         match fastrand::u8(..8) {
             0 | 1 => Self::Never,
@@ -31,7 +32,8 @@ impl DropPoint {
         }
     }
 
-    /// `None` if the future was dropped. `before_drop` comes right before that.
+    /// Runs `future` up to this drop point. If it hasn't completed by then, calls `before_drop`, drops the future and
+    /// returns `None`.
     pub async fn apply<F: Future>(self, future: F, before_drop: impl FnOnce()) -> Option<F::Output> {
         let mut future = pin!(future);
         let ended = match self {

@@ -1,4 +1,4 @@
-//! A lock, and what it guards.
+//! The locks that the stress tests compete for, and a check that no two sections hold one at the same time.
 
 use std::sync::{
     Mutex,
@@ -13,9 +13,9 @@ use testkit::{
 
 pub struct Lock {
     pub name: String,
-    /// Acquired by its holder only.
+    /// The name of a second lock, which a section acquires only while it holds the lock `name`.
     pub inner: String,
-    /// With one row, which its holder updates.
+    /// A table with one row, which the holder of the lock updates.
     pub table: String,
     has_holder: AtomicBool,
 }
@@ -29,7 +29,6 @@ impl Lock {
     }
 }
 
-/// Where a section is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     Acquire,
@@ -37,7 +36,8 @@ pub enum Phase {
     Release,
 }
 
-/// Where a section over a lock is. No second one may be in its closure.
+/// Tracks which phase a section is in, and asserts that no other section over the same lock is in its closure at the
+/// same time.
 pub struct Progress<'a> {
     lock: &'a Lock,
     phase: Mutex<Phase>,
@@ -62,7 +62,8 @@ impl<'a> Progress<'a> {
         *self.phase.lock().unwrap() = Phase::Release;
     }
 
-    /// As soon as anything in the closure is dropped, the session may be gone.
+    /// Stops counting this section as the lock's holder. Call this before dropping the section, because its session may
+    /// end as soon as the drop begins.
     pub fn before_drop(&self) {
         if self.phase() == Phase::Closure {
             self.lock.has_holder.store(false, SeqCst);

@@ -1,4 +1,5 @@
-//! Sections that are dropped at random moments, and at each of their awaits in order.
+//! Stress tests that drop sections at random moments, and at each of their awaits in order. No lock or pool slot may
+//! leak.
 
 pub mod drop_point;
 mod lock;
@@ -37,10 +38,11 @@ use self::{
 };
 
 const TASKS: usize = 6;
-/// Fewer than there are tasks.
+/// The size of the pool. It is smaller than `TASKS`, so that tasks compete for connections.
 const CONNECTIONS: usize = 4;
 
-/// Of each kind, in both runtimes together. `STORM_DROPS=20000` makes a long run.
+/// Returns how many sections each test should drop, summed over its two runtimes. Set `STORM_DROPS=20000` for a long
+/// run.
 fn drops_wanted() -> usize {
     env::var("STORM_DROPS").map_or(400, |drops| drops.parse().expect("a number of drops"))
 }
@@ -54,7 +56,7 @@ struct Storm<S> {
     is_owned: bool,
     shared: [Lock; 2],
     dropped: Arc<Dropped>,
-    /// By the moment at which they were.
+    /// The number of dropped sections, indexed by the `Phase` in which they were dropped.
     drops: [AtomicUsize; 3],
 }
 
@@ -63,14 +65,16 @@ impl<S: Source> Storm<S> {
         self.drops.each_ref().map(|count| count.load(SeqCst))
     }
 
-    /// Whether there were enough, also at each moment; or so many that one of the moments is never met.
+    /// Returns whether enough sections were dropped, both in total and in each phase. Also returns `true` after ten
+    /// times the wanted total, so that the test ends even if one phase is never hit.
     fn is_over(&self) -> bool {
         let (drops, wanted) = (self.drops(), drops_wanted() / 2);
         let all: usize = drops.iter().sum();
         all >= 10 * wanted || all >= wanted && drops.iter().all(|count| *count > min_drops_per_phase())
     }
 
-    /// A checkout that responds as it should, and its session.
+    /// Checks out a connection, and returns it with its connection id. Asserts that the connection is in sync and
+    /// didn't belong to a dropped section.
     async fn check_out(&self) -> (S::Conn, i64) {
         let mut conn = timeout(PATIENCE, self.source.get()).await.expect("a connection: a slot of the pool is lost");
         assert_in_sync(&mut conn).await;
@@ -95,7 +99,8 @@ impl<S: Source> Storm<S> {
                         self.dropped.record(session);
                         self.drops[phase as usize].fetch_add(1, SeqCst);
                         if kept_conn.is_some() {
-                            // The caller may have something else to do first.
+                            // Keep the broken connection for a moment, as a caller might before returning it to the
+                            // pool.
                             sleep(Duration::from_millis(fastrand::u64(..4))).await;
                         }
                         break;
@@ -171,7 +176,8 @@ fn random_drops_leak_nothing_on_owned_deadpool_connections() {
     storm(true, async || deadpool_of(CONNECTIONS));
 }
 
-/// A section is dropped at its first await, then another one at its second, and so on, until one ends by itself.
+/// Drops one section at its first await, another at its second await, and so on until a section completes. Asserts
+/// after each drop that the locks become free.
 async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
     let lock = Arc::new(Lock::new().await);
     let mut counts = [0; 3];
@@ -184,7 +190,8 @@ async fn drop_at_every_await<S: Source>(is_owned: bool, source: S) {
                 let kept_conn = match section.run(conn, drop_point(polls)).await {
                     Ended::Dropped(kept_conn, phase) => {
                         counts[phase as usize] += 1;
-                        // The session ends although the caller keeps the connection.
+                        // Keep the connection until the locks have been checked, because they must become free even
+                        // while the caller still has it.
                         kept_conn
                     }
                     Ended::Completed(_, outcome) => {

@@ -1,4 +1,4 @@
-//! A thread that looks on: which session holds which lock, and for how long after its section was dropped.
+//! A thread that samples the holder of each lock, and checks that a dropped section doesn't keep a lock for too long.
 
 use std::{
     collections::HashMap,
@@ -18,10 +18,11 @@ use diesel::{
 };
 use testkit::world::{connect, number, process_list, wait_until};
 
-/// A session that waits looks once a second whether its connection is closed. So a second may pass, and a moment more
-/// until it has ended.
+/// How long a session may hold a lock after its section was dropped. The server checks only once a second whether a
+/// waiting session's connection is closed, and ending the session takes a little longer.
 const MAX_HELD_AFTER_DROP: Duration = Duration::from_secs(2);
-/// As many looks as there are in that time; on a busy machine, the server takes longer for either.
+/// A lock counts as held for too long only if it was also seen in this many samples. A busy server is slower to end a
+/// session, but it is also slower to respond to the sampling query.
 const MAX_SAMPLES: u32 = 250;
 
 #[derive(QueryableByName)]
@@ -32,7 +33,7 @@ struct Holder {
     session: Option<i64>,
 }
 
-/// When the section of a session was dropped.
+/// Maps the connection id of each dropped section to the time of the drop.
 #[derive(Default)]
 pub struct Dropped(Mutex<HashMap<i64, Instant>>);
 
@@ -63,7 +64,8 @@ impl Observer {
         Self { stop, names, dropped, thread }
     }
 
-    /// Waits until nothing is left of what was dropped. Returns for how long a lock was held at most after that.
+    /// Waits until all locks are free and the sessions of all dropped sections have ended. Returns the longest time for
+    /// which a lock stayed held after a drop.
     pub fn finish(self) -> Duration {
         let (mut conn, holders) = (connect(), holders_query(&self.names));
         wait_until("every lock to be free", || {
@@ -78,7 +80,8 @@ impl Observer {
 
 fn observe(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
     let (mut conn, query) = (connect(), holders_query(names));
-    // Since when, and in how many looks.
+    // The key is a lock's index and the id of a dropped session that holds the lock. The value is the time since which
+    // the session has held it, and the number of samples that showed this.
     let mut seen: HashMap<(i64, i64), (Instant, u32)> = HashMap::new();
     let mut longest = Duration::ZERO;
     let mut last_sampled_at = Instant::now();
@@ -86,7 +89,8 @@ fn observe(names: &[String], dropped: &Dropped, stop: &AtomicBool) -> Duration {
         let sampled_at = Instant::now();
         let holders = sql_query(&query).load::<Holder>(&mut conn).unwrap();
         let of_dropped = |Holder { lock, session }: Holder| {
-            // One that was in line may get its lock later.
+            // A session that was dropped while waiting may acquire its lock later. So count from the previous sample if
+            // that is later than the drop.
             let since = dropped.0.lock().unwrap().get(&session?)?.max(&last_sampled_at).to_owned();
             let key = (lock, session?);
             let (since, samples) = seen.get(&key).copied().unwrap_or((since, 0));

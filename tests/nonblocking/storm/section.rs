@@ -1,4 +1,4 @@
-//! One section, which may be dropped.
+//! Runs one section of a stress test, and drops it at a given point.
 
 use std::time::Duration;
 
@@ -19,14 +19,13 @@ pub struct Section<'a> {
     pub lock: &'a Lock,
     pub timeout: Duration,
     pub work: Work,
-    /// By a guard that owns the connection, or on a borrowed one.
+    /// If `true`, the section uses a guard that owns the connection. Otherwise, it borrows the connection.
     pub is_owned: bool,
 }
 
-/// What became of a section.
 pub enum Ended<C> {
     Completed(C, Result<(), NamedLockError>),
-    /// The connection is left if it was borrowed.
+    /// The section was dropped in this phase. The connection is `Some` if the section had only borrowed it.
     Dropped(Option<C>, Phase),
 }
 
@@ -50,7 +49,7 @@ impl Section<'_> {
             match drop_point.apply(section, || progress.before_drop()).await {
                 Some(outcome) => Ended::Completed(conn, outcome),
                 None => {
-                    // Nobody may take it for a healthy one, before it is back in its pool.
+                    // The connection must refuse further sections right away, before it is returned to its pool.
                     let again = lock.run(&mut conn, async |_| Ok::<_, NamedLockError>(())).await;
                     assert!(matches!(again, Err(NamedLockError::Broken { .. })), "{again:?}");
                     Ended::Dropped(Some(conn), progress.phase())
@@ -71,7 +70,6 @@ impl Section<'_> {
     }
 }
 
-/// Whether it ended as it does if nobody harms it.
 pub fn assert_ok_or_timeout(outcome: &Result<(), NamedLockError>) {
     assert!(matches!(outcome, Ok(()) | Err(NamedLockError::Timeout { .. })), "{outcome:?}");
 }

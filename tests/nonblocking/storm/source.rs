@@ -1,4 +1,4 @@
-//! Where connections come from.
+//! A common interface for getting a connection from bb8, from deadpool, or without a pool.
 
 use diesel_async::pooled_connection::{bb8, deadpool};
 use diesel_named_lock::nonblocking::OwnedConnection;

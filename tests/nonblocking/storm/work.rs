@@ -1,4 +1,4 @@
-//! What the closures do.
+//! The kinds of work that the closures of the stress tests do.
 
 use std::{future::poll_fn, pin::pin};
 
@@ -17,7 +17,7 @@ use testkit::{
 
 use super::lock::Lock;
 
-/// 200 kB.
+/// A query that returns about 200 kB of rows.
 pub const ROWS: &str = "SELECT CAST(ID AS SIGNED) AS number, REPEAT('x', 1000) AS pad FROM information_schema.COLLATIONS WHERE ID > 0 LIMIT 200";
 
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ impl Work {
     pub const ALL: [Self; 6] =
         [Self::Rows, Self::Nothing, Self::Statements, Self::Transaction, Self::Nested, Self::Reentrant];
 
-    /// Under `lock`.
+    /// Runs this work on `conn`, whose session must already hold `lock`.
     pub async fn run<C: NamedLockConnection<Db>>(self, conn: &mut C, lock: &Lock) -> Result<(), NamedLockError> {
         match self {
             Self::Nothing => {}
@@ -70,7 +70,7 @@ impl Work {
     }
 }
 
-/// The connection responds to the query that it was asked, and no other.
+/// Queries a random number, and asserts that the response belongs to this query and not to an earlier one.
 pub async fn assert_in_sync<C: NamedLockConnection<Db>>(conn: &mut C) {
     let expected = i64::from(fastrand::u32(..));
     assert_eq!(number(conn, &format!("SELECT {expected} AS number")).await, expected, "the response to another query");
