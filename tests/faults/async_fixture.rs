@@ -1,4 +1,4 @@
-//! A part of a fixture: a runtime, and an async pool of one.
+//! Extends a `Fixture` with a tokio runtime and an async pool that has a single connection.
 
 use std::{
     future::pending,
@@ -61,8 +61,8 @@ impl<'s> AsyncFixture<'s> {
 
     fn of(runtime: std::io::Result<Runtime>, fixture: &'s Fixture, url: &str) -> Self {
         let runtime = runtime.expect("a runtime");
-        // Otherwise mysql_async leaves a network on this host for the server's socket. What else stands there is for
-        // the C library.
+        // Without `prefer_socket=false`, mysql_async would switch to the local server's Unix socket and bypass any
+        // proxy. The URL's other parameters are dropped, because they are meant for the C client library.
         let url = format!("{}?prefer_socket=false", url.split('?').next().unwrap_or(url));
         let builder = bb8::Pool::builder().max_size(1).connection_timeout(PATIENCE);
         let pool = runtime.block_on(builder.build(Manager::new(url))).expect("a pool");
@@ -73,12 +73,13 @@ impl<'s> AsyncFixture<'s> {
         self.runtime.block_on(future)
     }
 
-    /// With a second connection, to kill the session of the first.
+    /// Returns a `NamedLockPool`, which uses a second connection to kill the session of a dropped section.
     pub fn locks(&self) -> NamedLockPool<bb8::Pool<AsyncDbConnection>, Db> {
         NamedLockPool::new(self.pool.clone())
     }
 
-    /// A connection from the pool, which will be known again.
+    /// Checks out a connection, and returns it with its session id. Sets the variable `@known`, by which `check_pool`
+    /// later recognizes the session.
     pub fn checkout(&self) -> (Conn, u64) {
         self.block_on(async {
             let mut conn = self.pool.get_owned().await.expect("a checkout");
@@ -90,7 +91,7 @@ impl<'s> AsyncFixture<'s> {
         })
     }
 
-    /// Runs a section whose closure does this, and notes what its caller sees.
+    /// Runs a section whose closure calls `meanwhile`, and records the outcome.
     pub fn section(&self, conn: &mut Conn, meanwhile: impl FnOnce() + Send) {
         let lock = NamedLock::from(self.fixture.lock());
         let work = async move |_: &mut Conn| -> WorkResult {
@@ -109,13 +110,13 @@ impl<'s> AsyncFixture<'s> {
         });
     }
 
-    /// A section that does not end.
+    /// Returns the future of a section whose closure never completes.
     pub fn pending(&self, conn: &mut Conn) -> impl Future<Output = Result<Section<WorkResult>, NamedLockError>> + Send {
         let lock = NamedLock::from(self.fixture.lock());
         lock.section(conn, async |_| pending::<WorkResult>().await)
     }
 
-    /// Polls a section until it is so, and drops it.
+    /// Polls `section` until `condition` is true, and then drops it. `what` describes the condition in panic messages.
     pub fn drop_when<T>(&self, what: &str, condition: impl Fn() -> bool, section: impl Future<Output = T>) {
         let until = async {
             while !condition() {
@@ -131,7 +132,7 @@ impl<'s> AsyncFixture<'s> {
         self.fixture.record_outcome(Outcome::Dropped);
     }
 
-    /// Checks in, looks whether the lock is free, then what the pool serves.
+    /// Measures how soon the lock is free while `conn` is still checked out. Then returns `conn` and checks the pool.
     pub fn check_lock_and_pool(&self, conn: Conn) {
         self.fixture.measure_free_from_now();
         self.return_and_check_pool(conn);
@@ -142,7 +143,8 @@ impl<'s> AsyncFixture<'s> {
         self.check_pool();
     }
 
-    /// Notes which connection the pool serves. It has to work, and to hold nothing.
+    /// Checks that the pool returns a working connection that can acquire the lock without waiting, and records whether
+    /// the pool kept or replaced its connection.
     pub fn check_pool(&self) {
         let start = Instant::now();
         self.block_on(async {

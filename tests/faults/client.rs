@@ -1,4 +1,4 @@
-//! The client process killed with `kill -9`: this very program, started again as a client.
+//! Scenarios that kill the client process with `SIGKILL`. The client is this test program, run as a child process.
 
 use std::{io::Read, os::unix::process::ExitStatusExt, time::Instant};
 
@@ -18,15 +18,16 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("client_killed_while_holding", client_killed_while_holding, &[ProcessKilled])
             .free_within(SOON)
             .since("the kill"),
-        // The server may grant the lock to a session whose end it has not noticed, and then does.
+        // The server may grant the lock to the dead client's session before it notices the disconnect, so the lock may
+        // not be free at once.
         scenario("client_killed_while_waiting", client_killed_while_waiting, &[ProcessKilled])
             .free_within(SOON)
             .since("the holder's release"),
     ]
 }
 
-/// In a child: says its connection id, then that it holds the lock, then holds it for as long as somebody holds its
-/// standard input.
+/// Runs in the child process. Prints the session id, acquires the lock, and prints `holding`. Then holds the lock for
+/// as long as standard input stays open and silent.
 pub fn main(arguments: &[String]) {
     let mut conn = connect(&arguments[0]);
     child::say(id(&mut conn));
@@ -40,7 +41,7 @@ pub fn main(arguments: &[String]) {
     outcome.expect("a section");
 }
 
-/// A client, and its connection id.
+/// Starts a client process, and returns it with its session id.
 pub fn start(fixture: &Fixture) -> (Child, u64) {
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, &fixture.kind.to_arg()], &[]);
     let id = client.hear().parse().expect("a connection id");

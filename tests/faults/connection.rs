@@ -1,4 +1,4 @@
-//! Work that does what it should not with its connection.
+//! Scenarios in which the closure misuses its connection.
 
 use std::mem;
 
@@ -12,14 +12,15 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The session that held the lock is ended, and the lock seen to be free, before the section returns.
+        // If the closure replaces its connection, the section ends the original session, and returns only once the
+        // lock is free.
         scenario("connection_swapped", connection_swapped, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_forgotten", connection_forgotten, &[ConnectionSwapped]).pool(&[Replaced]),
         scenario("connection_replaced", connection_replaced, &[ConnectionSwapped]).pool(&[Replaced]),
-        // The session is as good as ever, and yet another session held the lock meanwhile. What somebody else holds
-        // now stays theirs.
+        // The closure releases the lock, and another session acquires it. The section must report the loss, but keep
+        // its healthy connection and leave the other session's lock alone.
         scenario("lock_released_by_hand", lock_released_by_hand, &[Lost]).since("the thief's release").pool(&[Kept]),
-        // Diesel does not see a raw BEGIN, nor do we: the lock is released, and the transaction stays open.
+        // Neither Diesel nor this crate notices a raw `BEGIN`, so the lock is released and the transaction stays open.
         scenario("raw_begin_left_open", raw_begin_left_open, &[Ok]).pool(&[Kept]),
         scenario("transaction_left_open", transaction_left_open, &[TransactionLeftOpen]).pool(&[Kept]),
     ]

@@ -1,4 +1,4 @@
-//! Sessions that deadlock.
+//! Scenarios in which two sessions deadlock.
 
 use std::{sync::Barrier, thread};
 
@@ -13,10 +13,11 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The server sees the deadlock and chooses one of them; the other one gets both locks.
+        // The server detects the deadlock and fails one session, so the other session gets both locks.
         scenario("deadlock_between_named_locks", deadlock_between_named_locks, &[Ok, Deadlock]).pool(&[Kept]),
-        // The server sees only two halves of this wait cycle: only a timeout ends it. The section's is
-        // `innodb_lock_wait_timeout`, so its work fails; the other one waits for the named lock, and gets it.
+        // The server can't detect a cycle between a named lock and a row lock, so only a timeout ends it. The
+        // closure's `UPDATE` fails after `innodb_lock_wait_timeout`, and the other session then gets the named
+        // lock.
         scenario("deadlock_between_a_named_lock_and_a_row", deadlock_with_a_row, &[WorkFailed])
             .since("the other's release")
             .pool(&[Kept]),
@@ -38,7 +39,7 @@ fn deadlock_between_named_locks(fixture: &Fixture) {
     };
     thread::scope(|scope| {
         let one = scope.spawn(|| run_nested(&mut one, &first, &second, &|| ()));
-        // Of two that begin to wait at the same moment, a server may refuse both.
+        // Let the first session start waiting first. If both start at the same moment, the server may fail both.
         run_nested(&mut two, &second, &first, &|| fixture.until_waiting(id_of_one));
         joined(one);
     });

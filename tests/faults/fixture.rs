@@ -1,4 +1,4 @@
-//! What a scenario needs: a server, a lock, pools, an observer, and a session that must not be harmed.
+//! The fixture that gives a scenario its server, lock and pools, and records the scenario's results.
 
 use std::{
     sync::{
@@ -32,7 +32,7 @@ pub type Checkout = PooledConnection<Manager>;
 pub type Locks = NamedLockPool<Manager>;
 pub type WorkResult = Result<(), NamedLockError>;
 
-/// The work of a section, with a value that must not get lost.
+/// A section's closure. It returns a number, so that the fixture can check that the value reaches the caller.
 type BoxedWork<'w, C> = Box<dyn FnOnce(&mut C) -> Result<u32, NamedLockError> + 'w>;
 
 pub struct Fixture {
@@ -40,25 +40,25 @@ pub struct Fixture {
     /// The name of the lock.
     pub name: String,
     pub kind: Kind,
-    /// The session that kills, asks who waits, and the like.
+    /// The session that sends `KILL` and inspects other sessions.
     control: Mutex<DbConnection>,
-    /// The session that wants the lock next.
+    /// The session that acquires the lock after a fault, to show that the lock is free.
     successor: Mutex<DbConnection>,
     bystander: Mutex<Bystander>,
     observed: Mutex<Observed>,
-    /// The sessions that went through a fault.
+    /// The ids of the sessions that were exposed to a fault.
     sessions: Mutex<Vec<u64>>,
     pools: AtomicU32,
 }
 
-/// A session that holds a lock of its own all the time.
+/// An unrelated session that holds a different lock throughout the scenario, and must not be affected by the fault.
 struct Bystander {
     conn: DbConnection,
     id: u64,
     lock: String,
 }
 
-/// Somebody who holds the lock that the scenario wants.
+/// A session that holds the scenario's lock, so that the section under test has to wait.
 pub struct Rival {
     pub conn: DbConnection,
     pub id: u64,
@@ -86,13 +86,14 @@ impl Fixture {
         !self.server.product().is_mariadb()
     }
 
-    /// Whether `KILL QUERY` can interrupt so short a statement as a release. MariaDB hardly ever looks for a kill
-    /// there, and on one processor the statement is over before the kill has its turn.
+    /// Returns whether `KILL QUERY` can interrupt a statement as short as a release. MariaDB hardly ever checks for a
+    /// kill during such a statement. With only one processor, the statement ends before the kill gets to run.
     pub fn short_statements_are_interrupted(&self) -> bool {
         self.is_mysql() && thread::available_parallelism().is_ok_and(|processors| processors.get() > 1)
     }
 
-    /// Whether to try again: for three seconds, and on a busy machine until all is seen that is to be seen.
+    /// Returns whether a scenario that provokes a race should run another round. Rounds continue for three seconds, and
+    /// for longer if `has_seen_all` is still false, as can happen on a busy machine.
     pub fn should_keep_trying(&self, since: Instant, has_seen_all: bool) -> bool {
         since.elapsed() < Duration::from_secs(3) || (!has_seen_all && since.elapsed() < PATIENCE * 5)
     }
@@ -110,7 +111,7 @@ impl Fixture {
         connect(self.server.url())
     }
 
-    /// A pool of one: whatever a fault leaves on its connection, the next checkout meets.
+    /// Creates a pool with a single connection, so that the next checkout exposes any damage to that connection.
     pub fn pool(&self) -> Connections {
         self.pool_at(self.server.url())
     }
@@ -121,7 +122,7 @@ impl Fixture {
         pool.expect("a pool")
     }
 
-    /// A new table with one row, whose `a` is 0.
+    /// Creates a table with one row, whose column `a` is 0, and returns the table's name.
     pub fn table(&self) -> String {
         let table = format!("table_of_{}", self.name);
         let mut control = self.control();
@@ -130,7 +131,7 @@ impl Fixture {
         table
     }
 
-    /// What others see in such a table.
+    /// Returns the committed value of column `a` in a table that `Self::table` created.
     pub fn value_in(&self, table: &str) -> Option<i64> {
         number(&mut *self.control(), &format!("SELECT a AS number FROM {table}"))
     }
@@ -155,7 +156,7 @@ impl Fixture {
         self.try_kill_query(id).expect("KILL QUERY");
     }
 
-    /// The session may be gone.
+    /// Sends `KILL QUERY`, which fails if the session has already ended.
     pub fn try_kill_query(&self, id: u64) -> QueryResult<()> {
         self.control().batch_execute(&format!("KILL QUERY {id}"))
     }
@@ -177,7 +178,8 @@ impl Fixture {
         wait_until("the session to be gone", || number(&mut *self.control(), &query) == Some(0));
     }
 
-    /// Until the session waits for the lock, first in line.
+    /// Blocks until session `id` is waiting for the lock. If the lock has a turnstile, the session must be the first
+    /// waiter.
     pub fn until_waiting(&self, id: u64) {
         wait_until("the session to be first in line", || self.is_waiting(id));
     }
@@ -200,7 +202,7 @@ impl Fixture {
         wait_until(&format!("the session to be in {state}"), || self.is_in_state(id, state));
     }
 
-    /// Runs a section, notes what its caller sees, and makes sure that nothing of the work got lost.
+    /// Runs a section, records its outcome, and checks that the closure's result or panic reaches the caller.
     pub fn section<C: NamedLockConnection<Db>>(
         &self,
         lock: &NamedLock,
@@ -210,7 +212,7 @@ impl Fixture {
         self.run_and_record(work, |work| lock.section(conn, work))
     }
 
-    /// The same, on the connection that comes with the turn.
+    /// Like `section`, but runs the section through a `NamedLockPool`.
     pub fn section_in_lock_pool(
         &self,
         lock: &NamedLock,
@@ -257,7 +259,8 @@ impl Fixture {
         outcome
     }
 
-    /// Runs a section on a thread of its own until `meanwhile` has done something to it. Its work never runs.
+    /// Starts a section on another thread, and calls `meanwhile` with its session id once the section is waiting for
+    /// the lock. The section must fail without running its closure.
     pub fn waiting_section(&self, conn: &mut Checkout, meanwhile: impl FnOnce(u64)) {
         let session_id = id(conn);
         thread::scope(|scope| {
@@ -272,24 +275,25 @@ impl Fixture {
         *self.observe().outcomes.entry(outcome).or_default() += 1;
     }
 
+    /// Records `violation` unless `condition` is true. The scenario continues, and fails at its end.
     pub fn check(&self, condition: bool, violation: &str) {
         if !condition {
             self.observe().violations.push(violation.to_owned());
         }
     }
 
-    /// For the report.
+    /// Adds a note to the report.
     pub fn note(&self, note: String) {
         self.observe().notes.push(note);
     }
 
-    /// Notes how long after `since` somebody else has the lock.
+    /// Waits until another session can acquire the lock, and records the time that has passed since `since`.
     pub fn measure_free_since(&self, since: Instant) {
         self.acquire_as_successor();
         self.record_free_after(since.elapsed());
     }
 
-    /// Notes whether somebody else has the lock at once, or else how long it takes from now.
+    /// Records how long another session has to wait for the lock, or `AT_ONCE` if its first attempt succeeds.
     pub fn measure_free_from_now(&self) {
         let start = Instant::now();
         let waited = self.acquire_as_successor();
@@ -301,7 +305,7 @@ impl Fixture {
         observed.free_after = observed.free_after.max(Some(after));
     }
 
-    /// Another session acquires the lock and releases it. Returns whether it had to wait.
+    /// Acquires and releases the lock on the successor's session. Returns whether that session had to wait.
     fn acquire_as_successor(&self) -> bool {
         let mut successor = self.successor.lock().unwrap_or_else(PoisonError::into_inner);
         let names = self.kind.all(&self.name);
@@ -318,7 +322,7 @@ impl Fixture {
         waited
     }
 
-    /// The rival releases the lock. From then on, the lock must be free.
+    /// Releases the rival's lock, and then records how long another session has to wait for it.
     pub fn release_and_measure(&self, rival: Rival) {
         self.release_rival(rival);
         self.measure_free_from_now();
@@ -329,7 +333,8 @@ impl Fixture {
         assert!(release_lock(&mut rival.conn, &self.kind.held(&self.name)).expect("RELEASE_LOCK"));
     }
 
-    /// A connection from the pool, which will be known again.
+    /// Checks out a connection, and returns it with its session id. Sets the variable `@known`, by which `check_pool`
+    /// later recognizes the session.
     pub fn checkout(&self, pool: &Connections) -> (Checkout, u64) {
         let mut conn = pool.get().expect("a checkout");
         conn.batch_execute("SET @known = 1").expect("a working connection");
@@ -338,7 +343,8 @@ impl Fixture {
         (conn, id)
     }
 
-    /// Notes which connection the pool serves. It has to work, and to hold nothing.
+    /// Checks that the pool returns a working connection that can acquire the lock without waiting, and records whether
+    /// the pool kept or replaced its connection.
     pub fn check_pool(&self, pool: &Connections) {
         let start = Instant::now();
         let mut conn = pool.get().expect("a checkout after the fault");
@@ -355,8 +361,9 @@ impl Fixture {
         self.sessions.lock().unwrap().push(session);
     }
 
-    /// Checks the rules of recovery: the section after the fault, begun at `start`, has succeeded in time on `session`,
-    /// and the server soon has only one session for each pool.
+    /// Checks that the pool recovered in time. The first section after the fault, which began at `start` and ran on
+    /// `session`, must have ended within `SOON`. Replaced sessions must also end within `SOON`, leaving at most one
+    /// session per pool. `known` is true if the pool kept its connection.
     pub fn check_recovery(&self, known: bool, session: u64, start: Instant) {
         self.check(start.elapsed() < SOON, "the next section came too late");
         let earlier: String = self.sessions.lock().unwrap().drain(..).map(|id| format!(", {id}")).collect();
@@ -370,21 +377,21 @@ impl Fixture {
         self.observe().pool.insert(if known { PoolConnection::Kept } else { PoolConnection::Replaced });
     }
 
-    /// Checks in, looks whether the lock is free, then what the pool serves.
+    /// Measures how soon the lock is free while `conn` is still checked out. Then returns `conn` and checks the pool.
     pub fn check_lock_and_pool(&self, conn: Checkout, pool: &Connections) {
         self.measure_free_from_now();
         drop(conn);
         self.check_pool(pool);
     }
 
-    /// Another server has taken the place of this one.
+    /// Reconnects the fixture's own sessions to `server`, which replaces a killed server.
     pub fn move_to(&self, server: &Server) {
         self.sessions.lock().unwrap().clear();
         *self.control() = connect(server.url());
         *self.successor.lock().unwrap_or_else(PoisonError::into_inner) = connect(server.url());
     }
 
-    /// Whether the bystander is still who it was, and holds what it held.
+    /// Returns whether the bystander still has its original session and its lock.
     pub fn bystander_is_unharmed(&self) -> bool {
         let mut bystander = self.bystander.lock().unwrap_or_else(PoisonError::into_inner);
         let Bystander { conn, id, lock } = &mut *bystander;
@@ -412,7 +419,7 @@ pub fn catch<T>(run: impl FnOnce() -> T) -> thread::Result<T> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(run))
 }
 
-/// Hands on a panic as it is.
+/// Joins the thread. If the thread panicked, resumes the panic with its original payload.
 pub fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -1,4 +1,4 @@
-//! Guards that are watched: the loss is told by itself, while the lock is held.
+//! Scenarios for guards with a keep-alive, which must report the loss of the lock before the guard is released.
 
 use std::{
     io::Read,
@@ -22,12 +22,12 @@ use crate::{
 
 pub const PING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The idle limit of a guard, if it has one: after it, the server kills a session that it does not hear. A busy machine
-/// may be late with the pings, by seconds.
+/// The idle limit in the scenarios that let the server end a silent session. It is this long because a busy machine can
+/// delay the pings by seconds.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(10);
 pub const FREE_WHEN_IDLE: Duration = IDLE_LIMIT.saturating_add(SOON);
 
-/// Which argument makes a child hold a guard.
+/// The argument that makes a child process run this module's `main`.
 pub const CHILD: &str = "guard";
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -56,7 +56,7 @@ pub fn scenarios() -> Vec<Scenario> {
 
 type Watched = WatchedGuard<NamedLockGuard<Checkout>>;
 
-/// Holds the lock by a watched guard until `meanwhile` has done something to it; then releases it.
+/// Acquires a guard with a keep-alive, calls `meanwhile`, releases the guard, and records the outcome.
 fn guarded(fixture: &Fixture, lock: &NamedLock, conn: Checkout, meanwhile: impl FnOnce(&Watched)) -> Checkout {
     let guard = lock.acquire(conn).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
@@ -85,8 +85,8 @@ fn connection_killed(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// The guard is held for twice its idle limit. That limit is long, because a stall of two thirds of it at any moment of
-/// the minute is a loss.
+/// Holds a guard for twice its idle limit. The limit is as long as 30 seconds because the lock counts as lost if the
+/// machine ever stalls for two thirds of it.
 fn kept_alive_for_a_minute(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, session_id) = fixture.checkout(&pool);
@@ -148,7 +148,7 @@ fn network_partition(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// A pool takes no connection back from a thread that panics.
+/// The connection is replaced, because r2d2 discards a connection that is returned during a panic.
 fn dropped_by_a_panic(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, _) = fixture.checkout(&pool);
@@ -161,15 +161,16 @@ fn dropped_by_a_panic(fixture: &Fixture) {
     fixture.check_pool(&pool);
 }
 
-/// In a child: prints that it holds the lock. When told to continue, prints whether it is lost, and the outcome of the
-/// release.
+/// Runs in the child process. Acquires a guard, prints `holding`, and waits for input. Then prints whether the lock is
+/// lost, and whether the release returns `Lost`.
 pub fn main(arguments: &[String]) {
     let lock = NamedLock::new(&arguments[1]).expect("a valid name").idle_limit(IDLE_LIMIT);
     let guard = lock.acquire(connect(&arguments[0])).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     child::say("holding");
     let _ = std::io::stdin().read(&mut [0]);
-    // Before any ping: the time alone tells.
+    // This process has been suspended for too long. The guard must infer the loss from the elapsed time, without a
+    // ping.
     child::say(watched.is_lost());
     child::say(watched.into_guard().release().err().is_some_and(|failed| Outcome::of(&failed.error) == Lost));
 }

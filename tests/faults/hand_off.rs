@@ -1,4 +1,4 @@
-//! Between two sections of one process: the first one has just run its work, the next one is in line behind it.
+//! Scenarios with a fault during a hand-off, when one section of a `NamedLockPool` passes its lock to the next waiter.
 
 use std::{
     sync::{
@@ -23,35 +23,36 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // One of them is `Lost`. If the server says that the lock is held before it notices the kill, that is the next
-        // one.
+        // One of the two sections returns `Lost`. It is the second one if the server confirms the lock for the
+        // hand-off before it notices the kill.
         scenario("connection_killed_at_the_hand_off", connection_killed, &[Lost, Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // Interrupted several times in a row, the first one can't be shown to be alone (Lost), and the next one starts
-        // afresh.
+        // If several checks of the lock are interrupted in a row, the first section can't prove that it held the lock.
+        // It returns `Lost`, and the second section acquires the lock anew.
         scenario("query_killed_at_the_hand_off", query_killed, &[Ok])
             .allowed(&[Lost, Interrupted])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
-        // Nothing is handed on before the server has responded.
+        // The lock must not be handed off until the server has confirmed that it is still held.
         scenario("network_partition_at_the_hand_off_then_resumed", partition_then_resumed, &[Ok]).pool(&[Kept]),
         scenario("network_partition_at_the_hand_off_then_closed", partition_then_closed, &[Lost, Ok])
             .free_within(SOON)
             .pool(&[Replaced]),
         scenario("network_reset_at_the_hand_off", reset, &[Lost, Ok]).free_within(SOON).pool(&[Replaced]),
-        // Held for somebody who does not come.
+        // The first section keeps the lock for a waiter that times out before the hand-off. The lock must still be
+        // released.
         scenario("next_one_gives_up_at_the_hand_off", next_one_gives_up, &[Ok, Timeout]).pool(&[Kept]),
     ]
 }
 
-/// Never out of hand-offs.
+/// Creates a `NamedLockPool` whose limits on hand-offs are too high for a scenario to reach.
 fn locks(pool: &Connections) -> Locks {
     NamedLockPool::builder(pool.clone()).max_hand_offs(u32::MAX).max_hand_off_time(PATIENCE).build()
 }
 
-/// Runs two sections, the second one in line behind the first for so long. `at_end` is the end of the first one's work,
-/// `in_next` the second one's.
+/// Runs two sections, of which the second waits in the queue for up to `timeout`. The first section's closure calls
+/// `at_end` once the second is waiting. The second section's closure calls `in_next`.
 fn two_in_line(
     fixture: &Fixture,
     locks: &Locks,
@@ -83,7 +84,7 @@ fn waiting(fixture: &Fixture, locks: &Locks) -> usize {
     locks.waiting(&fixture.lock().names()[0])
 }
 
-/// How far the server is with the kill when it is asked differs from round to round.
+/// Runs many rounds, because the `KILL` races with the query that checks the lock for the hand-off.
 fn connection_killed(fixture: &Fixture) {
     for _ in 0..20 {
         let pool = fixture.pool();
@@ -94,8 +95,8 @@ fn connection_killed(fixture: &Fixture) {
     }
 }
 
-/// It rains kills from the end of the first one's work to the beginning of the next one's, until enough have
-/// interrupted.
+/// Sends `KILL QUERY` repeatedly between the first section's closure and the second section's closure. Repeats this
+/// until enough statements have been interrupted, or time runs out.
 fn query_killed(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();
@@ -131,7 +132,8 @@ fn query_killed(fixture: &Fixture) {
     fixture.check_pool(&pool);
 }
 
-/// The network is silent from the end of the first one's work on, until `meanwhile` has done something about it.
+/// Runs two sections, and partitions the network at the end of the first section's closure. `meanwhile` must end the
+/// partition or close the connection.
 fn with_partition(fixture: &Fixture, timeout: Duration, meanwhile: impl FnOnce(&Proxy, &Locks) + Send) {
     let network = Proxy::to(&fixture.server);
     let pool = fixture.pool_at(network.url());
@@ -161,7 +163,8 @@ fn partition_then_closed(fixture: &Fixture) {
 }
 
 fn next_one_gives_up(fixture: &Fixture) {
-    // It is to be seen in line before, also on a busy machine. After 10 seconds, it would get the turn.
+    // The second section's timeout must be long enough for the test to see it in the queue, even on a busy machine. It
+    // must be under 10 seconds, after which that section would overtake the first.
     with_partition(fixture, Duration::from_secs(6), |network, locks| {
         wait_until("the next one to give up", || waiting(fixture, locks) == 0);
         network.resume();

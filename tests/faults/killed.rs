@@ -1,4 +1,4 @@
-//! `KILL CONNECTION` and `KILL QUERY`, at every point of a section.
+//! Scenarios that send `KILL CONNECTION` or `KILL QUERY` at each stage of a section.
 
 use std::{
     sync::{
@@ -22,7 +22,8 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The client hears of the kill before the session has ended: it may be granted the lock first.
+        // The client gets its error before the killed session has ended. The server may still grant the lock to that
+        // session, so the lock may not be free at once.
         scenario("connection_killed_while_waiting", connection_killed_while_waiting, &[Broken])
             .free_within(SOON)
             .since("the holder's release")
@@ -34,7 +35,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("connection_killed_during_a_statement", connection_killed_during_a_statement, &[WorkFailed])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // A release that the server confirms before it notices the kill is a release.
+        // The section returns `Ok` if the server confirms the release before it notices the kill.
         scenario("connection_killed_between_work_and_release", connection_killed_before_the_release, &[Lost])
             .allowed(&[Ok])
             .free_within(SOON)
@@ -43,8 +44,9 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the holder's release")
             .pool(&[Kept]),
         scenario("query_killed_during_a_statement", query_killed_during_a_statement, &[WorkFailed]).pool(&[Kept]),
-        // An acquire that was killed may hold the lock: this is released, or its session ended (Broken). A release
-        // that has succeeded, and is killed before it says so, leaves nothing to confirm: Lost.
+        // An interrupted acquire may still have got the lock. The crate then releases the lock, or ends the session
+        // and returns `Broken`. If the kill hits a release that has already taken effect, the release can't be
+        // confirmed, so the section returns `Lost`.
         scenario("query_killed_at_the_moment_of_the_grant", query_killed_at_the_grant, &[Ok, Interrupted])
             .allowed(&[Lost, Broken])
             .free_within(SOON)
@@ -71,7 +73,7 @@ pub fn connection_killed_during_the_work(fixture: &Fixture) {
     fixture.section(&fixture.lock(), &mut conn, |_| {
         let killed = Instant::now();
         fixture.kill(session_id);
-        // While the closure continues, unaware of it.
+        // The lock becomes free while the closure is still running, unaware of the kill.
         fixture.measure_free_since(killed);
         fixture.until_gone(session_id);
         Result::Ok(())
@@ -79,7 +81,7 @@ pub fn connection_killed_during_the_work(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Waits on the server until it is killed.
+/// Runs a statement that sleeps for ten minutes, so that the test can kill it.
 fn long_statement(conn: &mut DbConnection) -> WorkResult {
     sql_query("SELECT COUNT(*) FROM (SELECT 1 AS one) AS t WHERE SLEEP(600) = one").execute(conn)?;
     Result::Ok(())
@@ -105,7 +107,7 @@ pub fn query_killed_during_a_statement(fixture: &Fixture) {
     during_a_statement(fixture, |session_id| fixture.kill_query(session_id));
 }
 
-/// The server says that it kills; how far it is when the release comes differs from round to round.
+/// Runs many rounds, because `KILL` returns before the session has ended, and so races with the release.
 pub fn connection_killed_before_the_release(fixture: &Fixture) {
     for _ in 0..40 {
         let pool = fixture.pool();
@@ -134,7 +136,7 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
     let mut rival = fixture.rival();
     let failed = Failures::default();
     failed.watch(&mut conn, fixture);
-    // The kill takes longer to get there.
+    // Delay the release, because the kill takes longer to reach the waiting session.
     let mut race = Race::after(Duration::from_micros(200));
     for _ in 0..ROUNDS {
         let outcome = thread::scope(|scope| {
@@ -168,7 +170,8 @@ fn query_killed_at_the_grant(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// It rains kills from the end of the work to the end of the section, until enough have interrupted.
+/// Sends `KILL QUERY` repeatedly from the end of the closure until the section returns. Repeats this until enough
+/// releases have been interrupted, or time runs out.
 fn query_killed_at_the_release(fixture: &Fixture) {
     const ENOUGH: u32 = 50;
     let pool = fixture.pool();

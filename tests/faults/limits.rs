@@ -1,4 +1,4 @@
-//! Time limits: of the session, of a statement, of the acquire itself.
+//! Scenarios in which a time limit expires: the session's `wait_timeout`, a statement's limit, or the lock's timeout.
 
 use std::{
     thread,
@@ -23,7 +23,8 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("wait_timeout_passes_during_the_work", wait_timeout_passes, &[Lost])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // MySQL's limit is not one of waits.
+        // MySQL's `max_execution_time` does not cut the wait for a lock short, but MariaDB's `max_statement_time`
+        // does.
         scenario(
             "statement_time_limit_shorter_than_the_wait",
             statement_time_limit,
@@ -31,12 +32,13 @@ pub fn scenarios() -> Vec<Scenario> {
         )
         .since("the holder's release")
         .pool(&[Kept]),
-        // On MySQL it fails, and yet may hold the lock. Then this is released, or its session ended.
+        // On MySQL, an acquire that hits its time limit fails, but may still have got the lock. The crate then
+        // releases the lock or ends the session.
         scenario("time_limit_at_the_moment_of_the_grant", time_limit_at_the_grant, &[Ok, Timeout])
             .allowed(if mysql { &[Broken] } else { &[] })
             .free_within(if mysql { SOON } else { AT_ONCE })
             .pool(if mysql { &[Kept, Replaced] } else { &[Kept] }),
-        // Both are due when the server continues. The limit mostly comes first.
+        // When the server resumes, the timeout and the grant are both due. The timeout usually wins.
         scenario("time_limit_and_grant_in_one_moment", time_limit_and_grant, &[Timeout])
             .allowed(if mysql { &[Ok, Broken] } else { &[Ok] })
             .free_within(if mysql { SOON } else { AT_ONCE })
@@ -49,7 +51,8 @@ fn wait_timeout_passes(fixture: &Fixture) {
     let pool = fixture.pool();
     let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |conn| {
-        // Only now: a busy machine may be late with the acquire.
+        // Shorten `wait_timeout` only after the acquire. On a busy machine, the session could otherwise expire before
+        // it gets the lock.
         conn.batch_execute("SET SESSION wait_timeout = 1")?;
         fixture.until_gone(session_id);
         Result::Ok(())
@@ -57,7 +60,8 @@ fn wait_timeout_passes(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// The limit is for every statement of the session, and only the wait may be longer, also on a busy machine.
+/// The limit applies to every statement of the session. It is 5 seconds so that only the wait for the lock exceeds it,
+/// even on a busy machine.
 fn statement_time_limit(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);
@@ -70,7 +74,7 @@ fn statement_time_limit(fixture: &Fixture) {
     fixture.check_pool(&pool);
 }
 
-/// The holder releases the lock as the waiter gives up, ever closer to the same instant.
+/// Makes the holder release the lock just as the waiter times out, adjusting the timing after each round.
 fn time_limit_at_the_grant(fixture: &Fixture) {
     const TIMEOUT: Duration = Duration::from_micros(20_500);
 
@@ -81,7 +85,8 @@ fn time_limit_at_the_grant(fixture: &Fixture) {
     failed.watch(&mut conn, fixture);
     let lock = fixture.lock().timeout(TIMEOUT);
     let mut race = Race::after(TIMEOUT);
-    // MariaDB's own timeout is exact, and a response, not an error.
+    // Statements are expected to fail only on MySQL. On MariaDB, `GET_LOCK`'s own timeout is precise, and produces a
+    // normal response instead of an error.
     let (begin, can_interrupt) = (Instant::now(), fixture.is_mysql());
     while fixture.should_keep_trying(begin, fixture.has_seen(&[Ok, Timeout]) && (failed.all() > 0 || !can_interrupt)) {
         let outcome = thread::scope(|scope| {
@@ -113,7 +118,7 @@ fn time_limit_at_the_grant(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// While the server is stopped, the holder releases the lock, and the waiter's time passes.
+/// Stops the server, and resumes it only after the holder has sent its release and the waiter's timeout has passed.
 fn time_limit_and_grant(fixture: &Fixture) {
     const ROUNDS: u32 = 20;
     const TIMEOUT: Duration = Duration::from_micros(40_500);
@@ -131,7 +136,7 @@ fn time_limit_and_grant(fixture: &Fixture) {
             let section = scope.spawn(|| fixture.section(&lock, &mut conn, |_| Result::Ok(())));
             while !fixture.is_waiting(session_id) {
                 if section.is_finished() {
-                    // The wait was over before anybody could see it.
+                    // The section timed out before the test saw it waiting.
                     joined(section);
                     return None;
                 }
@@ -144,7 +149,7 @@ fn time_limit_and_grant(fixture: &Fixture) {
             Some(joined(section))
         });
         let Some(outcome) = outcome else {
-            // A busy machine needs longer to see it.
+            // The machine is too busy to see such a short wait, so retry with a longer timeout.
             timeout *= 2;
             continue;
         };

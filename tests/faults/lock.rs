@@ -1,4 +1,4 @@
-//! What a fixture's lock is: a named lock, or one that is made of several.
+//! The kinds of lock that a scenario can use, and the named locks that each kind consists of on the server.
 
 use std::iter;
 
@@ -10,16 +10,16 @@ use diesel_named_lock::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Named,
-    /// The only permit.
+    /// The permit of a semaphore that has only one.
     Permit,
-    /// A lock that can be shared, held alone.
+    /// A `SharedLock` in exclusive mode.
     Exclusive,
 }
 
 const KINDS: [Kind; 3] = [Kind::Named, Kind::Permit, Kind::Exclusive];
 
 impl Kind {
-    /// For the command line of a child.
+    /// Formats the kind as a command-line argument for a child process.
     pub fn to_arg(self) -> String {
         format!("{self:?}")
     }
@@ -36,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// The lock of a section that waits behind one which waits for this lock.
+    /// Returns the lock that a second waiter requests. Behind an exclusive waiter, that is a shared lock.
     pub fn next_waiter_lock(self, name: &str) -> NamedLock {
         match self {
             Self::Named | Self::Permit => self.lock(name),
@@ -44,7 +44,7 @@ impl Kind {
         }
     }
 
-    /// The server's lock that the section holds, and that others wait for if they are first in line.
+    /// Returns the name of a server lock that a running section holds, and that the first waiter waits for.
     pub fn held(self, name: &str) -> String {
         match self {
             Self::Named => name.to_owned(),
@@ -53,7 +53,7 @@ impl Kind {
         }
     }
 
-    /// The server's lock that the section holds while it is first in line.
+    /// Returns the name of the turnstile, which is the server lock that the first waiter holds while it waits.
     pub fn turnstile(self, name: &str) -> Option<String> {
         match self {
             Self::Named => None,
@@ -62,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// All of the server's locks that this one is made of.
+    /// Returns the names of all server locks that this kind of lock consists of.
     pub fn all(self, name: &str) -> Vec<String> {
         let others = match self {
             Self::Named | Self::Permit => 1..1,

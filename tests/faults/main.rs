@@ -1,10 +1,12 @@
-//! The fault matrix: what a section promises, under every fault that we can make happen to it, on real servers.
+//! Injects faults into sections on real servers, and checks the results against the documented promises.
 //!
-//! Each scenario declares what its caller is to see, how soon the lock is free for somebody else, and what the pool
-//! serves afterwards. Always besides: no value or error of the work is lost, and a bystander's session is unharmed.
-//! After the fault, the pool's next section succeeds within `SOON`, and the sessions that the pool has replaced end
-//! within `SOON`. `cargo test --test faults --all-features [PART OF A NAME]` ends with one report; `TEST_SERVER` names
-//! the server.
+//! Each scenario declares what the caller gets, how soon another session can acquire the lock, and which connection the
+//! pool returns afterwards. In addition, the closure's value or error must never be lost, and an unrelated session must
+//! be unharmed. After the fault, the pool's next section must succeed within `SOON`, and the sessions that the pool has
+//! replaced must end within `SOON`.
+//!
+//! Run `cargo test --test faults --all-features [PART OF A NAME]`, which prints a report at the end. `TEST_SERVER`
+//! selects the server.
 
 mod async_fixture;
 mod client;
@@ -36,7 +38,7 @@ use std::sync::Arc;
 use libtest_mimic::{Arguments, Trial};
 use scenario::Scenario;
 
-/// Most scenarios wait for something most of the time.
+/// The default number of scenarios that run at once. Most scenarios spend most of their time waiting.
 const THREADS: usize = 4;
 
 fn main() {
@@ -63,7 +65,7 @@ fn main() {
 
 fn scenarios() -> Vec<Scenario> {
     [
-        // These take longest, so they come first.
+        // The slowest scenarios start first.
         guards::scenarios(),
         server::scenarios(),
         network::scenarios(),

@@ -1,4 +1,4 @@
-//! A network that is partitioned, closed or reset.
+//! Scenarios in which the network is partitioned, or a connection is closed or reset.
 
 use std::{
     thread,
@@ -15,21 +15,21 @@ use crate::{
     sql::{id, release_lock, wait_until},
 };
 
-/// The server ends a session of which it has heard nothing for its `wait_timeout`.
+/// The `wait_timeout` of the session in `partition_to_the_server_for_ever`. The server ends the session after this much
+/// idle time.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const FREE_AFTER_WAIT_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_add(SOON);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The section waits for the response to its release, for as long as the silence lasts: nothing is said too
-        // early.
+        // The section must not return during the partition, because the response to its release has not arrived.
         scenario("network_partition_while_holding_then_resumed", partition_while_holding_then_resumed, &[Ok])
             .pool(&[Kept]),
         scenario("network_partition_while_holding_then_closed", partition_while_holding_then_closed, &[Lost])
             .free_within(SOON)
             .since("the close")
             .pool(&[Replaced]),
-        // As of a host that died: the server learns it only from its own timeouts.
+        // This simulates the death of the client's host, which the server notices only through its own timeouts.
         scenario("network_partition_to_the_server_for_ever", partition_to_the_server_for_ever, &[Lost])
             .free_within(FREE_AFTER_WAIT_TIMEOUT)
             .since("the silence (wait_timeout 1 s)")
@@ -44,7 +44,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .since("the reset")
             .pool(&[Replaced]),
-        // The server may grant the lock to a session whose end it has not noticed, and then does.
+        // The server may grant the lock to the session before it notices the reset, so the lock may not be free at
+        // once.
         scenario("network_reset_while_waiting", reset_while_waiting, &[Broken])
             .free_within(SOON)
             .since("the holder's release")
@@ -58,7 +59,8 @@ pub fn pool_through_proxy(fixture: &Fixture) -> (Proxy, Connections) {
     (network, pool)
 }
 
-/// A section whose release does not get through, until `meanwhile` has done something about it.
+/// Runs a section whose release is held back by a partition. `meanwhile` must end the partition or close the
+/// connection.
 fn partition_while_holding(fixture: &Fixture, meanwhile: impl FnOnce(&Proxy)) {
     let (network, pool) = pool_through_proxy(fixture);
     let (mut conn, session_id) = fixture.checkout(&pool);
@@ -95,7 +97,8 @@ pub fn partition_to_the_server_for_ever(fixture: &Fixture) {
     let (mut conn, session_id) = fixture.checkout(&pool);
     let mut last_sent = Instant::now();
     fixture.section(&fixture.lock(), &mut conn, |conn| {
-        // Only now: a busy machine may be late with the acquire.
+        // Shorten `wait_timeout` only after the acquire. On a busy machine, the session could otherwise expire before
+        // it gets the lock.
         last_sent = Instant::now();
         sql_query("SET SESSION wait_timeout = 1").execute(conn)?;
         network.close_the_clients_end_only();

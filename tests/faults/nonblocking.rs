@@ -1,4 +1,4 @@
-//! Sections on async connections, in the faults that their driver meets in its own way.
+//! Scenarios for async sections. They cover the faults that the async driver handles differently from the blocking one.
 
 use std::{
     thread,
@@ -21,10 +21,9 @@ use crate::{
     server, servers,
 };
 
-/// For so long a server is stopped.
 const STOP_DURATION: Duration = Duration::from_secs(1);
 
-/// For so long a statement runs that is to be seen.
+/// The duration of a statement that must still be running when the test finds it in the process list.
 const STATEMENT_DURATION: Duration = Duration::from_secs(20);
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -57,7 +56,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced]),
         scenario("async_network_partition_at_the_release_then_resumed", network_partition_then_resumed, &[Ok])
             .pool(&[Kept]),
-        // Nobody waits longer than 10 s for a response, and then 1 s for the session to be killed.
+        // The section waits 10 s for the response to its release, and then 1 s for its session to be killed.
         scenario("async_network_partition_at_the_release_for_ever", network_partition_for_ever, &[Lost])
             .free_within(SOON)
             .since("the close")
@@ -66,7 +65,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .since("the reset")
             .pool(&[Replaced]),
-        // The server hears that it is to kill the session as soon as it hears anything.
+        // The request to kill the session reaches the server as soon as the partition ends.
         scenario("async_network_partition_and_dropped_in_the_closure", network_partition_and_dropped, &[Dropped])
             .free_within(SOON)
             .since("the end of the silence")
@@ -83,7 +82,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON.saturating_add(STATEMENT_DURATION))
             .since("the drop (a statement of 20 s)")
             .pool(&[Replaced]),
-        // A second connection of the pool kills the statement.
+        // The `NamedLockPool` uses a second connection to kill the running statement, so the lock is free long before
+        // that statement would end.
         scenario("async_dropped_in_turn_during_a_statement", dropped_in_turn_during_a_statement, &[Dropped])
             .free_within(SOON)
             .since("the drop (a statement of 600 s)")
@@ -123,7 +123,7 @@ fn server_stopped(fixture: &Fixture) {
     async_fixture.check_lock_and_pool(conn);
 }
 
-/// A section in line for the lock, until `meanwhile` has done something to it.
+/// Starts a section, and calls `meanwhile` with its session id once the section is waiting for the lock.
 fn while_waiting(fixture: &Fixture, meanwhile: impl FnOnce(u64)) {
     let (async_fixture, rival) = (AsyncFixture::on(fixture), fixture.rival());
     let (mut conn, session_id) = async_fixture.checkout();
@@ -227,7 +227,7 @@ fn network_partition_then_resumed(fixture: &Fixture) {
     async_fixture.check_lock_and_pool(conn);
 }
 
-/// With tokio's clock stopped, time jumps at once to the next moment that a task waits for.
+/// Pauses tokio's clock, so that time jumps to the next timer and the test does not really wait for the time limits.
 fn network_partition_for_ever(fixture: &Fixture) {
     let network = Proxy::to(&fixture.server);
     let async_fixture = AsyncFixture::with_pausable_clock(fixture, network.url());
@@ -236,7 +236,7 @@ fn network_partition_for_ever(fixture: &Fixture) {
     async_fixture.section(&mut conn, || {
         network.partition();
         tokio::time::pause();
-        // Only now: until here, time has passed as on any clock.
+        // Start measuring only now, because the clock ran in real time until the pause.
         began = Some(tokio::time::Instant::now());
     });
     let took = async_fixture.block_on(async { began.expect("the closure has run").elapsed() });

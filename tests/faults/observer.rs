@@ -1,4 +1,4 @@
-//! Sees what became of the lock in the instant in which a statement has failed, before anything else is done.
+//! Checks who holds the lock right after a statement fails, before the crate can clean up.
 
 use std::sync::{
     Arc,
@@ -16,14 +16,14 @@ use crate::{
     sql::{holder, id},
 };
 
-/// How many statements about locks have failed in a session, and after how many of these it held the lock.
+/// Counts the lock statements that failed, and those failures after which the session held the lock.
 #[derive(Clone, Default)]
 pub struct Failures {
     all: Arc<AtomicU32>,
     held: Arc<AtomicU32>,
 }
 
-/// A hook that asks from a session of its own.
+/// An instrumentation hook that uses a separate session to look up the lock's holder after each failed lock statement.
 struct Observer {
     conn: DbConnection,
     name: String,
@@ -32,7 +32,7 @@ struct Observer {
 }
 
 impl Failures {
-    /// Counts those of this connection, too.
+    /// Installs a hook on `conn` that adds the connection's failures to these counters.
     pub fn watch(&self, conn: &mut Checkout, fixture: &Fixture) {
         let (name, session_id, failures) = (fixture.name.clone(), id(conn), self.clone());
         conn.set_instrumentation(Observer { conn: fixture.connect(), name, session_id, failures });

@@ -1,4 +1,5 @@
-//! Panics: in the work, and in the application's hooks that Diesel calls around every statement, ours too.
+//! Scenarios with a panic in the closure, or in an instrumentation hook. Diesel calls such a hook around every
+//! statement, including this crate's statements.
 
 use std::{
     panic::panic_any,
@@ -26,7 +27,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("panic_in_the_work", panic_in_the_work, &[Panicked]).pool(&[Kept]),
         scenario("panic_in_a_nested_section", panic_in_a_nested_section, &[Panicked]).pool(&[Kept]),
         scenario("panic_in_a_transaction_of_the_work", panic_in_a_transaction, &[Panicked]).pool(&[Kept]),
-        // The panic of a hook leaves Diesel in the middle of a statement: the connection may or may not be of use.
+        // A panic in a hook leaves Diesel in the middle of a statement, so the connection may or may not be reusable.
         scenario("panic_in_a_hook_at_the_acquire", hook_panics_at_the_acquire, &[Panicked])
             .free_within(SOON)
             .pool(&[Kept, Replaced]),
@@ -76,14 +77,14 @@ fn panic_in_a_transaction(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Where a hook is called.
+/// Whether a hook is called before or after a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Point {
     Start,
     Finish,
 }
 
-/// Panics at the n-th statement, and at every later one if it is persistent.
+/// A hook that panics at statement number `countdown`. If `persistent` is set, it also panics at every later statement.
 struct PanickingHook {
     point: Point,
     countdown: Arc<AtomicI32>,

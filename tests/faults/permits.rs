@@ -1,5 +1,5 @@
-//! Permits, and a lock that is held alone: what befalls any lock, and what befalls the first in line, whom others wait
-//! behind.
+//! Scenarios for permits, and for shared locks in exclusive mode. They cover the same faults as for any lock, and
+//! faults that hit the first waiter while another waiter is queued behind it.
 
 use std::{
     thread::{self, Scope, ScopedJoinHandle},
@@ -20,19 +20,21 @@ use crate::{
     sql::{PATIENCE, id, wait_until},
 };
 
-/// A server looks once a second whether the client of a session is still there that waits in its queue.
+/// While a session waits for a lock, the server checks at this interval whether the session's client is still
+/// connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout of the waiters behind a network partition, of which the server learns nothing. It must not expire
-/// earlier.
+/// The timeout of a waiter whose connection is cut without the server noticing. It must not expire before the test has
+/// cut the connection.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The `wait_timeout` of their sessions, which must not pass between two of their statements.
+/// The `wait_timeout` of a waiter whose connection will be cut. It must exceed any pause between two of the waiter's
+/// statements.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // These wait for timeouts, so they come first.
+        // These scenarios are slow because they wait for timeouts, so they start first.
         scenario("permit_first_in_line_network_partition_for_ever", first_waiter_partitioned, &[Broken, Ok])
             .with_kind(Permit)
             .free_within(WAIT_TIMEOUT + SOON)
@@ -53,7 +55,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the restart")
             .pool(&[Replaced])
             .server(ServerImpact::Killed),
-        // Longer than the section would wait.
+        // The server stays stopped beyond the section's timeout.
         scenario("permit_server_stopped_while_waiting", server::server_stopped_while_waiting, &[Timeout])
             .with_kind(Permit)
             .since("the holder's release")
@@ -73,7 +75,7 @@ pub fn scenarios() -> Vec<Scenario> {
         .free_within(FREE_AFTER_WAIT_TIMEOUT)
         .since("the silence (wait_timeout 1 s)")
         .pool(&[Replaced]),
-        // As with any lock.
+        // The following scenarios repeat the faults that are tested for an ordinary lock.
         scenario("permit_client_killed_while_holding", client::client_killed_while_holding, &[ProcessKilled])
             .with_kind(Permit)
             .free_within(SOON)
@@ -158,7 +160,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .since("the holder's release")
             .pool(&[Replaced]),
-        // The one in line has its turn.
+        // When the holder is killed, the waiter must get the lock.
         scenario("permit_connection_killed_with_a_line", holder_killed, &[Lost, Ok])
             .with_kind(Permit)
             .free_within(SOON)
@@ -177,7 +179,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .with_kind(Exclusive)
             .free_within(SOON)
             .since("the kill (for the next in line)"),
-        // So has the one behind the first in line.
+        // When the first waiter fails, the second waiter must get the lock.
         scenario("permit_first_in_line_connection_killed", first_waiter_killed, &[Broken, Ok])
             .with_kind(Permit)
             .free_within(SOON)
@@ -198,7 +200,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .free_within(SOON)
             .since("the kill (for the one behind)")
             .pool(&[Kept]),
-        // It polls, so the server notices at the end of a poll.
+        // A waiter for a permit polls, so the server notices the dead client at the end of the current poll.
         scenario("permit_first_in_line_client_killed", first_waiter_client_killed, &[ProcessKilled, Ok])
             .with_kind(Permit)
             .free_within(SOON)
@@ -220,7 +222,7 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// A section behind another one, whose thread returns when its closure began.
+/// A section that waits behind another section. Its thread returns the time at which the closure began, if it ran.
 struct NextWaiter<'scope> {
     id: u64,
     thread: ScopedJoinHandle<'scope, Option<Instant>>,
@@ -242,7 +244,7 @@ impl<'scope> NextWaiter<'scope> {
         Self { id, thread }
     }
 
-    /// Notes how long after `since` it had its turn.
+    /// Waits for the section to end, and records how long after `since` its closure began.
     fn join_and_measure(self, fixture: &Fixture, since: Instant) {
         let began = joined(self.thread);
         fixture.check(began.is_some(), "the one behind was not served");
@@ -250,7 +252,8 @@ impl<'scope> NextWaiter<'scope> {
     }
 }
 
-/// Until it waits for the holder: first in line for a permit, or for the turnstile.
+/// Blocks until `waiter` is waiting for the holder. A waiter for a permit then holds the turnstile and polls, whereas a
+/// reader waits for the turnstile.
 fn until_in_line(fixture: &Fixture, waiter: &NextWaiter<'_>) {
     match fixture.kind {
         Permit => fixture.until_waiting(waiter.id),
@@ -293,7 +296,8 @@ fn holder_client_killed(fixture: &Fixture) {
     }
 }
 
-/// The one behind needs the only permit, or shares the lock with whom the first in line waited for.
+/// Lets `waiter` run its section. For a permit, the rival must release first, because there is only one permit. For a
+/// shared lock, the waiter is a reader and must get the lock while the rival still holds its slot.
 fn let_waiter_through(fixture: &Fixture, waiter: NextWaiter<'_>, rival: Rival, interrupted: Instant) {
     match fixture.kind {
         Permit => {
@@ -307,7 +311,8 @@ fn let_waiter_through(fixture: &Fixture, waiter: NextWaiter<'_>, rival: Rival, i
     }
 }
 
-/// Somebody else holds the lock, and the first in line is interrupted.
+/// Queues two waiters behind a rival that holds the lock, and calls `interrupt`. Its arguments are the first waiter's
+/// session id, and a function that returns whether that waiter's section has ended.
 fn interrupt_first_waiter(fixture: &Fixture, pool: &Connections, interrupt: impl FnOnce(u64, &dyn Fn() -> bool)) {
     interrupt_first_waiter_with(fixture, pool, PATIENCE, |_| (), interrupt);
 }
@@ -340,7 +345,7 @@ fn first_waiter_killed(fixture: &Fixture) {
     interrupt_first_waiter(fixture, &fixture.pool(), |session_id, _| fixture.kill(session_id));
 }
 
-/// Between two polls, a kill does nothing.
+/// Sends `KILL QUERY` repeatedly, because it has no effect if it arrives between two polls.
 fn first_waiter_query_killed(fixture: &Fixture) {
     interrupt_first_waiter(fixture, &fixture.pool(), |session_id, is_over| {
         wait_until("the wait to be interrupted", || {

@@ -1,5 +1,5 @@
-//! Pools that make it harder: of one connection, without a test at the checkout, or with connections that stay open
-//! when removed.
+//! Scenarios for pools that make recovery harder. Such a pool has only one connection, does not test connections at
+//! checkout, or does not close the connections that it removes.
 
 use std::{
     sync::{Arc, Mutex},
@@ -22,11 +22,12 @@ use crate::{
 
 pub fn scenarios() -> Vec<Scenario> {
     vec![
-        // The next caller waits for the very connection that dies, and gets another one.
+        // A second caller is waiting for the pool's only connection when that connection dies. It must get a new one.
         scenario("pool_of_one_with_a_caller_waiting", pool_of_one_with_a_caller_waiting, &[Lost])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // Nothing but our mark tells this pool that a connection is dead.
+        // This pool does not test its connections, so it replaces a dead connection only if the crate marks it as
+        // broken.
         scenario("pool_without_a_test_killed_during_the_work", untested_killed_during_the_work, &[Lost])
             .free_within(SOON)
             .pool(&[Replaced]),
@@ -37,7 +38,7 @@ pub fn scenarios() -> Vec<Scenario> {
         scenario("pool_without_a_test_killed_in_failing_work", untested_killed_in_failing_work, &[WorkFailed])
             .free_within(SOON)
             .pool(&[Replaced]),
-        // The connection lives on, so the session has to be ended from within.
+        // This pool never closes the connection, so the crate itself must end the session to free the lock.
         scenario("pool_that_keeps_removed_connections", pool_that_keeps_removed_connections, &[Lost])
             .free_within(SOON)
             .pool(&[Replaced]),
@@ -98,7 +99,7 @@ fn untested_killed_in_failing_work(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// Keeps every connection that the pool removes.
+/// A customizer that keeps each connection open after the pool has removed it.
 #[derive(Clone, Default)]
 struct KeepRemoved(Arc<Mutex<Vec<DbConnection>>>);
 
@@ -120,7 +121,7 @@ fn pool_that_keeps_removed_connections(fixture: &Fixture) {
     let pool = pool.build(Manager::new(proxy.url())).expect("a pool");
     let (mut conn, session_id) = fixture.checkout(&pool);
     fixture.section(&fixture.lock(), &mut conn, |_| {
-        // No release succeeds.
+        // Make every attempt to release the lock fail.
         proxy.interrupt(u32::MAX, "RELEASE_LOCK(");
         Result::Ok(())
     });

@@ -1,4 +1,4 @@
-//! Two things that are to happen at the same instant.
+//! Makes actions on two threads happen at almost the same instant.
 
 use std::{
     sync::Barrier,
@@ -6,10 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Each round starts them a little nearer to a dead heat.
+/// Starts two threads together, and delays one of them. The caller adjusts the delay after each round, so that the two
+/// threads' actions come ever closer to coinciding.
 pub struct Race {
     start: Barrier,
-    /// How long after the start the one whose time we choose comes.
+    /// How long `start_later` waits after both threads have reached the barrier.
     delay: Duration,
 }
 
@@ -20,16 +21,16 @@ impl Race {
         Self { start: Barrier::new(2), delay }
     }
 
-    /// On one thread…
+    /// Blocks until the other thread calls `start_later`.
     pub fn start(&self) {
         self.start.wait();
     }
 
-    /// …and at the same time on another.
+    /// Blocks until the other thread calls `start`, and then for the current delay.
     pub fn start_later(&self) {
         self.start.wait();
         let start = Instant::now();
-        // A sleep is never exact.
+        // Sleeping is imprecise, so spin for the last millisecond.
         thread::sleep(self.delay.saturating_sub(Duration::from_millis(1)));
         while start.elapsed() < self.delay {
             std::hint::spin_loop();

@@ -1,4 +1,4 @@
-//! The matrix, as it came out on this server.
+//! Prints the expected and observed results of all scenarios as a table.
 
 use std::{
     fmt::{Debug, Write},
@@ -9,16 +9,16 @@ use std::{
 use crate::scenario::{AT_ONCE, Expected, Observed, Scenario};
 
 pub struct Row {
-    /// Product and version.
+    /// The server's product name and version.
     pub server: String,
     pub scenario: Scenario,
-    /// `None` if it hung or panicked.
+    /// `None` if the scenario hung or panicked.
     pub observed: Option<Observed>,
     pub took: Duration,
     pub differences: Vec<String>,
 }
 
-/// Prints nothing if nothing was performed.
+/// Prints the report, unless no scenario ran.
 pub fn print(rows: &Mutex<Vec<Row>>) {
     let mut rows = rows.lock().unwrap();
     if rows.is_empty() {
@@ -82,7 +82,7 @@ fn outcomes(seen: &Observed) -> String {
     seen.outcomes.iter().map(times).collect::<Vec<_>>().join(", ")
 }
 
-/// As a Markdown table.
+/// Prints the rows as a Markdown table with aligned columns.
 fn print_aligned<const N: usize>(table: &[[String; N]]) {
     let width = |column: usize| table.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let widths: [usize; N] = std::array::from_fn(width);

@@ -1,4 +1,4 @@
-//! Performs a scenario: within its time, and with every deviation reported.
+//! Runs a scenario with a time limit, and adds its results to the report.
 
 use std::{
     any::Any,
@@ -15,10 +15,11 @@ use crate::{
     servers,
 };
 
-/// What panics on purpose panics with this.
+/// The payload of deliberate panics.
 pub const ON_PURPOSE: &str = "on purpose";
 
-/// Longer than anything that a scenario waits for: on a busy machine, a second server alone takes minutes to start.
+/// The time limit for one scenario. It must exceed every wait in a scenario, and on a busy machine just starting a
+/// second server can take minutes.
 const LIMIT: Duration = Duration::from_secs(30 * 60);
 
 pub fn silence_panics_on_purpose() {
@@ -30,9 +31,7 @@ pub fn silence_panics_on_purpose() {
     }));
 }
 
-/// # Errors
-///
-/// Everything in which the scenario was not as expected.
+/// Runs the scenario and adds a row to `report`. The error lists every deviation from the expected results.
 pub fn run_scenario(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(), String> {
     let fixture = Fixture::on(servers::for_impact(scenario.expected.server), scenario.kind);
     let server = format!("{} {}", fixture.server.product(), fixture.server.version());
@@ -56,7 +55,7 @@ pub fn run_scenario(scenario: &Scenario, report: &Mutex<Vec<Row>>) -> Result<(),
     if differences.is_empty() { Ok(()) } else { Err(format!("{}: {}", scenario.name, differences.join("; "))) }
 }
 
-/// On a thread of its own: what hangs is left behind.
+/// Runs the scenario on a separate thread, which is detached if it does not finish within `limit`.
 fn run_with_timeout(limit: Duration, scenario: &Scenario, fixture: Fixture) -> Result<Observed, String> {
     let (done, end) = mpsc::channel();
     let (run, impact) = (scenario.run, scenario.expected.server);
@@ -73,7 +72,7 @@ fn run_with_timeout(limit: Duration, scenario: &Scenario, fixture: Fixture) -> R
 
 fn run_and_check(run: fn(&Fixture), impact: ServerImpact, fixture: Fixture) -> Observed {
     run(&fixture);
-    // The sessions of a killed server are dead, all of them.
+    // The bystander's session must survive, unless the scenario killed the whole server.
     let dead = impact == ServerImpact::Killed;
     fixture.check(fixture.bystander_is_unharmed() != dead, "the bystander's session was harmed");
     if impact == ServerImpact::Stopped {

@@ -1,4 +1,4 @@
-//! A line of the matrix: what is done, and what is expected of it. All of it is data, written down before it runs.
+//! The types that describe a fault scenario, its expected results, and what was actually observed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,49 +9,49 @@ use diesel_named_lock::NamedLockError;
 
 use crate::{fixture::Fixture, lock::Kind};
 
-/// The lock is free for others before the section has returned: their first, unwaiting attempt succeeds.
+/// The time bound for a lock that must be free by the time the section returns. Another session must get the lock on
+/// its first attempt, without waiting.
 pub const AT_ONCE: Duration = Duration::ZERO;
 
-/// For a session that the server has to end: it takes milliseconds. On a busy machine, each thread on the way may not
-/// run for seconds.
+/// The time allowed for the server to end a session. That normally takes milliseconds, but on a busy machine any of the
+/// threads involved may stall for seconds.
 pub const SOON: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]
 pub struct Scenario {
     pub name: &'static str,
     pub run: fn(&Fixture),
-    /// What is locked.
     pub kind: Kind,
     pub expected: Expected,
 }
 
 #[derive(Debug, Clone)]
 pub struct Expected {
-    /// What the caller sees: each of these at least once.
+    /// The outcomes that the caller must see at least once each.
     pub required: &'static [Outcome],
-    /// What else it may see.
+    /// Further outcomes that the caller may see.
     pub allowed: &'static [Outcome],
-    /// For how long at most the lock is not free…
+    /// The longest time until the lock is free, measured from the event in `since`.
     pub free_within: Duration,
-    /// …counted from here.
+    /// The event from which `free_within` is measured, as text for the report.
     pub since: &'static str,
-    /// Which connection the pool may serve afterwards, a working one that holds nothing. Empty if there is no pool.
+    /// Which connections the pool may return after the fault. Empty if the scenario has no pool.
     pub pool: &'static [PoolConnection],
     pub server: ServerImpact,
 }
 
-/// What becomes of the server.
+/// What a scenario does to its server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerImpact {
-    /// It serves other scenarios at the same time.
+    /// The server keeps running, so other scenarios can use it at the same time.
     Unharmed,
-    /// It is stopped for a while, and serves no session during that time. All its sessions live on.
+    /// The server's process is suspended for a while, and its sessions survive.
     Stopped,
-    /// It is killed, and all its sessions with it.
+    /// The server's process is killed, which ends all of its sessions.
     Killed,
 }
 
-/// What a caller sees of a section.
+/// How a section ended, from the caller's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Ok,
@@ -64,38 +64,39 @@ pub enum Outcome {
     ConnectionSwapped,
     Broken,
     Refused,
-    /// The error of the work itself.
+    /// The closure returned a database error.
     WorkFailed,
     Panicked,
-    /// Nothing: the process is dead.
+    /// The caller got no result, because its process was killed.
     ProcessKilled,
-    /// Nothing: its future was dropped.
+    /// The caller got no result, because the section's future was dropped.
     Dropped,
 }
 
-/// Which connection a pool serves.
+/// Which connection a pool returns after a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PoolConnection {
-    /// The one that went through the fault.
+    /// The connection that suffered the fault.
     Kept,
-    /// Another one.
+    /// A different connection.
     Replaced,
 }
 
-/// What a scenario has seen.
+/// The results that a scenario recorded while it ran.
 #[derive(Debug, Default)]
 pub struct Observed {
     pub outcomes: BTreeMap<Outcome, u32>,
     /// The longest time until the lock was free.
     pub free_after: Option<Duration>,
     pub pool: BTreeSet<PoolConnection>,
-    /// What else is worth knowing.
+    /// Extra information for the report.
     pub notes: Vec<String>,
-    /// What must never be, whatever was expected.
+    /// The messages of failed checks. Any entry fails the scenario.
     pub violations: Vec<String>,
 }
 
-/// A scenario that expects its caller to see `required`, on a server that is unharmed.
+/// Creates a scenario that must produce the `required` outcomes. By default, the lock must be free as soon as the
+/// section ends, there is no pool, and the server is unharmed.
 pub fn scenario(name: &'static str, run: fn(&Fixture), required: &'static [Outcome]) -> Scenario {
     let (allowed, pool, server) = (&[][..], &[][..], ServerImpact::Unharmed);
     let expected = Expected { required, allowed, free_within: AT_ONCE, since: "the section's end", pool, server };
@@ -135,7 +136,7 @@ impl Scenario {
 }
 
 impl Expected {
-    /// Everything in which what was seen is not what was expected.
+    /// Returns a message for each way in which `seen` deviates from this expectation.
     pub fn differences(&self, seen: &Observed) -> Vec<String> {
         let mut differences = seen.violations.clone();
         for missing in self.required.iter().filter(|outcome| !seen.outcomes.contains_key(outcome)) {

@@ -1,4 +1,4 @@
-//! The server killed, and stopped for a while.
+//! Scenarios that kill the server's process, or suspend it for a while.
 
 use std::{
     sync::Arc,
@@ -21,10 +21,9 @@ use crate::{
     sql::PATIENCE,
 };
 
-/// For how long a server is stopped.
 const STOP_DURATION: Duration = Duration::from_millis(1500);
 
-/// Of a wait that is to be seen, and then to end while the server is stopped.
+/// The timeout of a waiting section. It is long enough for the test to see the wait and stop the server first.
 const TIMEOUT: Duration = SOON;
 
 pub fn scenarios() -> Vec<Scenario> {
@@ -37,7 +36,7 @@ pub fn scenarios() -> Vec<Scenario> {
             .since("the restart")
             .pool(&[Replaced])
             .server(ServerImpact::Killed),
-        // Longer than the section would wait: it learns late that it was in vain.
+        // The server stays stopped beyond the section's timeout, so the section returns `Timeout` late.
         scenario("server_stopped_while_waiting", server_stopped_while_waiting, &[Timeout])
             .since("the holder's release")
             .pool(&[Kept])
@@ -48,7 +47,8 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// Plays `section` on a connection to the server, which dies when it says so. Its address then leads to a new one.
+/// Calls `section` with a connection and a function that kills the server. That function also redirects new connections
+/// to a spare server, which simulates a restart.
 pub fn with_server_killed(fixture: &Fixture, section: impl FnOnce(Checkout, &dyn Fn()) -> Checkout) {
     let next = servers::spare();
     let network = Proxy::to(&fixture.server);

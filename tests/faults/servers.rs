@@ -1,4 +1,4 @@
-//! Private servers: one that is never hurt, and others that are.
+//! Provides the servers. Scenarios that stop or kill a server get their own, and all others share one.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -6,10 +6,9 @@ use test_server::{Product, Server};
 
 use crate::scenario::ServerImpact;
 
-/// Servers that have been through a scenario, or were started for one, and live.
+/// Running servers that no scenario is using at the moment.
 static SPARE: Mutex<Vec<Arc<Server>>> = Mutex::new(Vec::new());
 
-/// A server for a scenario that has this in store for it.
 pub fn for_impact(impact: ServerImpact) -> Arc<Server> {
     static UNHARMED: OnceLock<Arc<Server>> = OnceLock::new();
     match impact {
@@ -18,13 +17,13 @@ pub fn for_impact(impact: ServerImpact) -> Arc<Server> {
     }
 }
 
-/// A server that serves nobody else.
+/// Returns a server for the caller's exclusive use.
 pub fn spare() -> Arc<Server> {
     let spare = SPARE.lock().unwrap().pop();
     spare.unwrap_or_else(start)
 }
 
-/// For the next scenario that needs one.
+/// Makes a running server available to later scenarios.
 pub fn give_back(server: Arc<Server>) {
     SPARE.lock().unwrap().push(server);
 }

@@ -1,4 +1,4 @@
-//! What is said to a server by hand.
+//! Raw SQL for locks, which bypasses the crate.
 
 use std::time::Duration;
 
@@ -21,7 +21,6 @@ pub fn connect(url: &str) -> DbConnection {
     DbConnection::establish(url).unwrap_or_else(|error| panic!("no connection to {url}: {error}"))
 }
 
-/// `GET_LOCK`, as an application would without this crate.
 pub fn get_lock<C: NamedLockConnection<Db>>(conn: &mut C, name: &str, timeout: Duration) -> QueryResult<bool> {
     let query = format!("SELECT GET_LOCK(?, {}) AS number", timeout.as_secs());
     Ok(sql_query(query).bind::<Text, _>(name).get_result::<Number>(conn)?.number == Some(1))
@@ -32,7 +31,7 @@ pub fn release_lock<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> Que
     Ok(query.get_result::<Number>(conn)?.number == Some(1))
 }
 
-/// The connection id of who holds the lock.
+/// Returns the id of the session that holds the lock.
 pub fn holder<C: NamedLockConnection<Db>>(conn: &mut C, name: &str) -> QueryResult<Option<u64>> {
     let query = sql_query("SELECT CAST(IS_USED_LOCK(?) AS SIGNED) AS number").bind::<Text, _>(name);
     Ok(query.get_result::<Number>(conn)?.number.map(|id| id as u64))

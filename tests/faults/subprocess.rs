@@ -1,4 +1,5 @@
-//! A client that has started another process, which inherits the connection that holds the lock: as after a `fork`.
+//! Scenarios in which a client holds a lock and starts a subprocess, which may inherit the connection as after a
+//! `fork`.
 
 use std::{
     fs,
@@ -18,7 +19,7 @@ use crate::{
     sql::{PATIENCE, connect, get_lock, wait_until},
 };
 
-/// Which argument makes a child start another process. Another argument says whether it is to release its guard.
+/// The argument that makes a child process run this module's `main`.
 pub const CHILD: &str = "starts";
 const RELEASES: &str = "releases";
 const NEVER_RELEASES: &str = "does not";
@@ -35,8 +36,9 @@ pub fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// In a child: says who it has started under its lock; then releases it, is told that the other process has ended, and
-/// says whether the connection is healthy.
+/// Runs in the child process. Acquires the lock, starts a subprocess, and prints the subprocess's id. If the arguments
+/// include `RELEASES`, the child then releases the lock, waits for the subprocess to end, and prints whether the
+/// connection still works.
 pub fn main(arguments: &[String]) {
     let [url, name, _, releases, idle_limit, parent] = arguments else { panic!("{arguments:?}") };
     let mut lock = NamedLock::new(&**name).expect("a valid name").timeout(PATIENCE);
@@ -45,7 +47,7 @@ pub fn main(arguments: &[String]) {
     }
     let guard = lock.acquire(connect(url)).unwrap_or_else(|failed| panic!("{failed}"));
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
-    // It ends with the test at the latest.
+    // With `--pid`, `tail` exits when the test process does, so it can't be left behind.
     let mut command = Command::new("tail");
     command.args(["-f", "/dev/null", "--pid", parent]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -63,7 +65,7 @@ pub fn main(arguments: &[String]) {
     child::say(again.is_ok());
 }
 
-/// A client that holds the lock, and what it has started.
+/// Starts a client that holds the lock, and returns the client together with its subprocess.
 fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Subprocess) {
     let parent = std::process::id().to_string();
     let mut client = Child::start(&[fixture.server.url(), &fixture.name, CHILD, releases, idle_limit, &parent], &[]);
@@ -74,10 +76,10 @@ fn start(fixture: &Fixture, releases: &str, idle_limit: &str) -> (Child, Subproc
 struct Subprocess(Pid);
 
 impl Subprocess {
-    /// libmariadb lets processes inherit its connections.
+    /// Returns whether the subprocess has inherited a socket. That happens with libmariadb.
     fn has_sockets(&self) -> bool {
         let process = format!("/proc/{}", self.0.as_raw_nonzero());
-        // The new name shows that `exec` has closed the close-on-exec descriptors.
+        // Wait until the process is named `tail`, which shows that `exec` has closed the close-on-exec descriptors.
         let name = || fs::read_to_string(format!("{process}/comm")).unwrap_or_default();
         wait_until("the started program to run", || name() == "tail\n");
         let files = fs::read_dir(format!("{process}/fd")).expect("a process that lives");

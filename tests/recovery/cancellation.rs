@@ -1,4 +1,4 @@
-//! Requests that give up while they wait for a lock don't fill the server with sessions.
+//! Tests that async requests which are cancelled while they wait for a lock don't fill the server with sessions.
 
 use std::time::Duration;
 
@@ -25,12 +25,12 @@ use crate::fixture::*;
 
 const WAITING: &str = "STATE IN ('User lock', 'User sleep')";
 
-/// With TLS, if the server has certificates of its own.
+/// Returns a URL that requires TLS if the server supports it.
 fn encrypted_url(database: &Database) -> String {
     format!("{}?require_ssl={}&verify_ca=false&verify_identity=false", database.tcp_url(), has_tls())
 }
 
-/// Returns each kind of lock, after a lock that blocks it.
+/// Returns a pair for each kind of lock. Holding the pair's first lock makes a request for the second one wait.
 fn blockers_and_locks() -> [(NamedLock, NamedLock); 5] {
     let [one, first, second] = ["one", "a", "b"].map(fresh);
     let (permits, shared) = (Permits::new(fresh("p"), 1).unwrap(), || SharedLock::new(fresh("s")).unwrap());
@@ -65,7 +65,7 @@ async fn cancelling_a_wait_on_a_borrowed_connection_ends_its_session_for_any_tim
             });
         }
     }
-    // A waiter for a permit polls, so its statements are all short.
+    // Expect long waits from only four of the five kinds of lock. A waiter for a permit polls with short statements.
     let (long_waits, waiting) = (holders.len() as i64 * 4 / 5, format!("{WAITING} AND TIME >= 2"));
     until(PATIENCE, "all to wait", || sessions(&mut observer, &database, &waiting) >= long_waits).await;
     cancel.send(()).unwrap();
@@ -73,12 +73,13 @@ async fn cancelling_a_wait_on_a_borrowed_connection_ends_its_session_for_any_tim
     until(with_margin(1), "the sessions to end", || sessions(&mut observer, &database, "TRUE") == 0).await;
 }
 
-/// The default of bb8.
+/// The default size of a bb8 pool.
 const POOL_SIZE: u32 = 10;
-/// How many closing sessions a pool may have beyond its size.
+/// The number of sessions beyond a pool's size that may still be closing.
 const CLOSING: u32 = 16;
 
-/// Sends 100 requests a second for each kind of lock, which give up after 100 ms.
+/// Sends 100 requests a second for each kind of busy lock, and cancels each request after 100 ms. Checks that the
+/// number of waiting sessions stays bounded, and that the pool works afterwards.
 async fn flood<P: ConnectionPool<Db>>(pool: P, database: &Database) {
     let (locks, blockers_and_locks, mut observer) = (NamedLockPool::new(pool), blockers_and_locks(), connect());
     let mut holders = Vec::new();
@@ -132,9 +133,11 @@ async fn the_next_task_inherits_the_wait_of_a_cancelled_one() {
     assert_eq!(second.await.unwrap().get(), waiting);
 }
 
-/// For six seconds, sends up to `rate` requests a second for different busy locks, which give up after 300 ms, and as
-/// many for free locks, which must be served. Returns the largest numbers of slots in use and of waiting sessions,
-/// which do not depend on the speed of the machine.
+/// Sends up to `rate` requests a second for different busy locks, and cancels each after 300 ms. Also sends as many
+/// requests for free locks, which must succeed.
+///
+/// After six seconds, returns the peak numbers of checked-out connections and of sessions waiting on the server.
+/// Neither number depends on the speed of the machine.
 async fn mixed_traffic<P: ConnectionPool<Db>>(
     pool: P,
     in_use: impl Fn(&P) -> usize,
@@ -191,7 +194,7 @@ async fn mixed_traffic_on_both_pools(cache: CacheSize, rate: u32) -> [(usize, u3
 async fn requests_for_free_locks_are_served_while_waits_for_others_are_cancelled() {
     for cache in [CacheSize::Unbounded, CacheSize::Disabled] {
         for (max_in_use, max_waiting) in mixed_traffic_on_both_pools(cache, 10).await {
-            // About three requests wait at a time, and a cancelled one keeps no slot.
+            // About three requests wait at a time, and a cancelled request does not keep its connection checked out.
             assert!(
                 max_in_use < 8 && max_waiting <= POOL_SIZE + CLOSING,
                 "{cache:?}: {max_in_use} slots, {max_waiting} sessions waited"
@@ -210,7 +213,7 @@ async fn a_flood_of_cancelled_requests_for_different_locks_does_not_fill_the_ser
     }
 }
 
-/// Each request is cancelled before the next one comes, so none finds another in the queue.
+/// Each request is cancelled before the next one starts, so no request can inherit the wait of an earlier one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consecutive_cancelled_requests_for_one_lock_do_not_exhaust_the_pool() {
     let (pool, busy) = (bb8_of(server().tcp_url(), POOL_SIZE), fresh("busy"));

@@ -1,4 +1,4 @@
-//! A switchover that leaves the old primary running, read-only, with its connections open.
+//! Tests recovery from a switchover that leaves the old primary running in read-only mode, with its connections open.
 
 use diesel::{Connection, connection::SimpleConnection};
 use diesel_named_lock::{
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::fixture::*;
 
-/// Two servers behind one address.
+/// Two servers behind one proxy, which initially connects to the first server.
 struct Pair {
     proxy: Proxy,
     servers: [Server; 2],
@@ -36,8 +36,8 @@ impl Pair {
         Self { proxy: Proxy::to(&servers[0]), servers }
     }
 
-    /// Of an account that can't write on a read-only server. Database `test` has the crate's tables, and `plain` has
-    /// none.
+    /// Returns the URL for an account that can't write to a read-only server. The database `test` has the crate's
+    /// tables, and the database `plain` has no tables.
     fn url(&self, database: &str) -> String {
         self.proxy.url().replace("root", "app").replace("/test", &format!("/{database}"))
     }
@@ -137,7 +137,8 @@ async fn a_plain_connection_works_again_when_its_server_is_writable_again() {
     conn.with_named_lock_transaction("section", SOON, |_| Outcome::Ok(())).unwrap();
 }
 
-/// The remedy of `docs/deployments.md`.
+/// `docs/deployments.md` recommends a checkout test that writes, so that a pool drops its connections to the old
+/// primary.
 #[tokio::test]
 async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary() {
     use diesel::r2d2::{Error, ManageConnection};
@@ -181,7 +182,7 @@ async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary
     locks.with_named_lock("stock", SOON, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
 }
 
-/// An Aurora writer comes back in this state after a failover.
+/// After a failover, Aurora's former writer restarts with `innodb_read_only` on and `read_only` off.
 #[test]
 fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     let mut server = start(&[]);
@@ -193,7 +194,8 @@ fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     assert_eq!(number(&mut connect_to(&server), "SELECT @@read_only AS number"), Some(0));
     assert_read_only(election.campaign(SECOND));
 
-    // A candidate that has seen no writable server may lead here, and its pings don't take this one for writable.
+    // A candidate that has never seen a writable server may lead on this one. Its pings must not mistake the server for
+    // a writable one, or the second campaign would fail.
     let newcomer = candidate("newcomer", server.url());
     let leader = newcomer.campaign(SOON).unwrap();
     let elected = std::time::Instant::now();
@@ -235,7 +237,7 @@ async fn a_new_candidate_that_requires_a_writable_server_leads_only_on_the_new_p
     assert!(pair.is_held_on_the_new_primary("blocking") && pair.is_held_on_the_new_primary("async"));
 }
 
-/// Without a table for terms, no write would show the demotion.
+/// The database has no table for terms, so the leaders must notice the demotion without a failed write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_on_a_demoted_primary_steps_down_and_is_elected_on_the_new_one() {
     let pair = Pair::new();
@@ -269,7 +271,7 @@ async fn wait_for_old_leader_prevents_two_leaders_at_once() {
         LeaderElection::new(name, move || pool.get()).unwrap()
     };
     let [old, old_for_async] = names.each_ref().map(|name| candidate(name).campaign(SOON).unwrap());
-    // The worst case: the lock is free at once, and no ping can tell the old leader.
+    // Simulate the worst case: the lock becomes free at once, and the old leaders' pings can't reveal the loss.
     proxy.partition();
     [&old, &old_for_async].iter().for_each(|leader| kill(leader.connection_id().get()));
     let new = candidate(&names[0]).wait_for_old_leader();

@@ -1,4 +1,4 @@
-//! A failover that leaves the open connections unanswered, while new ones work.
+//! Tests recovery from a failover after which existing connections get no responses, while new connections work.
 
 use std::{
     sync::{Arc, Mutex},
@@ -20,8 +20,8 @@ use tokio::time::{self, timeout};
 
 use crate::fixture::*;
 
-/// Runs `call` on a connection that has stopped responding. Tokio's clock is paused, so the time is exact on any
-/// machine.
+/// Asserts that `call` returns `Broken` within `seconds` on a connection that has stopped responding. Tokio's clock is
+/// paused, so the time is exact on any machine.
 async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConnection) -> Outcome) {
     for is_warm in [false, true] {
         let proxy = Proxy::to(server());
@@ -66,6 +66,7 @@ async fn an_async_job_without_a_response_returns_broken_within_eleven_seconds() 
     .await;
 }
 
+/// On a dead connection, `wait_forever` returns `Broken` within 41 seconds. That limit must not end a healthy wait.
 #[tokio::test]
 async fn async_wait_forever_keeps_waiting_beyond_41_seconds_on_a_healthy_connection() {
     let name = fresh("endless");
@@ -77,7 +78,8 @@ async fn async_wait_forever_keeps_waiting_beyond_41_seconds_on_a_healthy_connect
     timeout(SOON, section).await.expect("the lock is free").unwrap();
 }
 
-/// The first task hangs in its wait, or in the pool's test of its connection.
+/// Asserts that a second task gets the lock although the first task hangs. The first task hangs in the pool's checkout
+/// test if `hangs_in_checkout` is set, and otherwise in its wait for the lock.
 async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str) -> P, hangs_in_checkout: bool) {
     let (proxy, name, database) = (Proxy::to(server()), fresh("hung"), testkit::database::database());
     let locks = nonblocking::pool::NamedLockPool::new(pool_of(&url_through(&proxy, &database)));
@@ -93,7 +95,7 @@ async fn assert_next_task_is_served<P: ConnectionPool<Db>>(pool_of: impl Fn(&str
         until(PATIENCE, "the first to wait", || sessions(&mut observer, &database, "STATE = 'User lock'") == 1).await;
     }
     proxy.partition();
-    // The old server would keep no lock that the new one knows.
+    // Free the lock, because after a real failover the new server would not have the old server's locks.
     kill(session_id(&mut observer, &database, "TRUE"));
     drop(elsewhere);
     request(with_margin(31)).await.unwrap().unwrap();
@@ -185,7 +187,8 @@ fn a_thread_whose_release_hangs_after_a_panic_loses_its_turn() {
     locks.acquire(&lock.timeout(with_margin(11))).unwrap().release().unwrap();
 }
 
-/// The first thread gets its turn from a release, and then waits for longer than a release or a checkout may take.
+/// The first thread gets its turn in the queue when `guard` is released, and then waits for lock `b`. That wait lasts
+/// longer than the time after which a thread that hangs in a release or a checkout would be overtaken.
 #[test]
 fn a_thread_that_uses_wait_forever_is_not_overtaken() {
     let assert_not_overtaken = |waits_on_server: bool| {

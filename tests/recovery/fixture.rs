@@ -1,4 +1,4 @@
-//! Connections, pools, and time limits.
+//! Connections, pools and waiting helpers for the recovery tests.
 
 use std::{sync::mpsc, thread, time::Duration};
 
@@ -15,12 +15,12 @@ pub type Outcome<T = ()> = Result<T, NamedLockError>;
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a stated time, plus two seconds for a busy machine.
+/// Returns a documented time limit, plus a margin of two seconds for a busy machine.
 pub fn with_margin(seconds: u32) -> Duration {
     (seconds + 2) * SECOND
 }
 
-/// Otherwise the driver would bypass a proxy, through the server's socket.
+/// Adds `prefer_socket=false`. Without it, mysql_async would switch to the server's Unix socket and bypass any proxy.
 fn over_tcp(url: &str) -> String {
     format!("{url}{}prefer_socket=false", if url.contains('?') { '&' } else { '?' })
 }
@@ -43,7 +43,7 @@ pub fn deadpool_with_timeout(url: &str, wait: Duration) -> deadpool::Pool<AsyncD
     builder.max_size(1).wait_timeout(Some(wait)).runtime(::deadpool::Runtime::Tokio1).build().unwrap()
 }
 
-/// A pool with r2d2's defaults: ten connections, which are opened at once and tested at each checkout.
+/// Creates a pool with r2d2's defaults: ten connections, which are opened at once and tested at each checkout.
 pub fn default_r2d2(url: &str) -> r2d2::Pool<Manager> {
     r2d2::Pool::new(Manager::new(url)).unwrap()
 }
@@ -52,7 +52,7 @@ pub fn url_through(proxy: &Proxy, database: &Database) -> String {
     proxy.url().replace("/test", &format!("/{}", database.name))
 }
 
-/// It opens a connection only when it has no idle one.
+/// Creates an r2d2 pool that opens a connection only when it has no idle one.
 pub fn r2d2_of(url: &str, size: u32) -> r2d2::Pool<Manager> {
     r2d2::Pool::builder().max_size(size).min_idle(Some(0)).build_unchecked(Manager::new(url))
 }
@@ -64,7 +64,7 @@ pub fn sessions(observer: &mut DbConnection, database: &Database, condition: &st
     number(observer, &query).expect("a count")
 }
 
-/// Returns the id of the session in a database that meets a condition, as soon as it is listed.
+/// Waits until a session in `database` meets the SQL `condition`, and returns that session's id.
 pub fn session_id(observer: &mut DbConnection, database: &Database, condition: &str) -> u64 {
     let (list, name) = (process_list(), &database.name);
     let query = format!("SELECT CAST(MAX(ID) AS SIGNED) AS number FROM {list} WHERE DB = '{name}' AND {condition}");
@@ -80,7 +80,7 @@ pub async fn until(limit: Duration, what: &str, mut condition: impl FnMut() -> b
     timeout(limit, met).await.unwrap_or_else(|_| panic!("waited {limit:?} for {what}"));
 }
 
-/// Runs a call that may hang on a thread, so that the test can fail without it.
+/// Runs `call` on a detached thread, so that the test can fail instead of hanging if the call never returns.
 pub fn in_background<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> mpsc::Receiver<T> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(call()));

@@ -1,4 +1,4 @@
-//! After a fault, a service works again by itself, within the times that `docs/guarantees.md` states.
+//! Tests that a service recovers from a fault on its own, within the times that `docs/guarantees.md` states.
 
 mod cancellation;
 mod demotion;

@@ -1,4 +1,4 @@
-//! A pool whose manager ignores the mark of a broken connection stays usable.
+//! Tests that a pool stays usable even if its manager never reports a connection as broken.
 
 use diesel_async::AsyncConnection;
 use diesel_named_lock::nonblocking;

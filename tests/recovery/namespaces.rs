@@ -1,7 +1,7 @@
-//! The kernel settings of `docs/deployments.md` bound a call whose server has vanished.
+//! Tests that the kernel settings in `docs/deployments.md` limit how long a call hangs when its server vanishes.
 //!
-//! The test runs itself twice more, in two network namespaces: as the client, and as the server's host, which relays to
-//! the server's socket.
+//! The test starts two more copies of itself, each in its own network namespace. One is the client. The other acts as
+//! the server's host, and relays connections to the real server's Unix socket.
 
 use std::{
     env, fs,
@@ -67,7 +67,8 @@ fn client() {
     wait_until_waiting(session);
     idle.batch_execute("DO SLEEP(15)").expect("a long statement on a healthy network survives");
 
-    // The host acknowledges each `COMMIT` before it vanishes, so the client's kernel has nothing to send again.
+    // The relay withholds each `COMMIT`, but its kernel acknowledges the packet. The client's kernel then has nothing
+    // to retransmit, so only TCP keepalive can detect that the host has vanished.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
     let [(locks, name, with_keepalive), (_, _, without)] = ["?tcp_keepalive=5000", ""].map(|options| {
@@ -94,14 +95,15 @@ fn client() {
     runtime.block_on(tokio::time::timeout(with_margin(0), with_keepalive)).unwrap().unwrap().unwrap_err();
     assert!(!without.is_finished());
     on_host("address add 192.0.2.2/24 dev host");
-    // A new primary would not know the lock.
+    // Free the lock, because after a real failover the new primary would not have it.
     kill(holder(&name).unwrap());
     runtime.block_on(locks.with_named_lock(&name, SOON, async |_| Outcome::Ok(()))).unwrap();
     pool.get().unwrap().with_named_lock(fresh("again"), SOON, |_| Outcome::Ok(())).unwrap();
     host.wait().unwrap();
 }
 
-/// Withholds each `COMMIT`. Ends with its standard input, and so with the client.
+/// Relays TCP connections to the server's Unix socket, but withholds each `COMMIT`. Returns when the client closes this
+/// process's standard input.
 fn relay() {
     let (_, socket) = server().url().split_once("unix_socket=").expect("a private server");
     let listener = TcpListener::bind(("0.0.0.0", 3306)).unwrap();

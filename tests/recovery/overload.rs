@@ -1,4 +1,4 @@
-//! Many callers, many names, long input, and waiters that are in the way.
+//! Tests behaviour under many callers, many names, very long input, and waiters that block other callers.
 
 use std::{thread, time::Duration};
 
@@ -85,7 +85,7 @@ fn errors_quote_only_the_start_of_a_long_input() {
     }
 }
 
-/// The procedure of `docs/permits.md`.
+/// `docs/permits.md` recommends switching to a new name in order to raise the number of permits.
 #[test]
 fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
     let name = fresh("rollout");

@@ -1,4 +1,4 @@
-//! A quorum as its guide sets it up, with other callers on other names.
+//! Tests the recovery of a quorum that is set up as in its guide, while other callers use its pools for other locks.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -48,10 +48,12 @@ fn a_lock_is_free_in_time_if_later_callers_fill_the_pool_of_its_frozen_home() {
     freeze_home::<1, 9>();
 }
 
+/// Suspends the server whose connections `RUNNING` closures use, and then starts `LATER` more callers. Asserts that
+/// another client gets the closures' locks in time, and that their sections return `Lost`.
 fn freeze_home<const RUNNING: usize, const LATER: usize>() {
     let (servers, names) = (side_by_side(|_| start(&[])), [(); RUNNING].map(|()| fresh("frozen")));
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));
-    // After a busy moment, the pools have all their connections.
+    // Make the pools open all of their connections, as they would after a burst of load.
     drop([(); 10].map(|()| quorum.acquire(&lock(&fresh("busy"), Duration::ZERO)).unwrap()));
     let ((begun, has_begun), frozen) = (mpsc::channel(), RwLock::new(()));
     let hang = |name| {
@@ -63,7 +65,7 @@ fn freeze_home<const RUNNING: usize, const LATER: usize>() {
         })
     };
     thread::scope(|scope| {
-        // Unlike a barrier, this also lets the closures continue if the test fails.
+        // The closures wait for this write lock. Unlike a barrier, it also lets them continue if the test panics.
         let freezing = frozen.write().unwrap();
         let hung = names.each_ref().map(|name| scope.spawn(|| hang(name)));
         (0..RUNNING).for_each(|_| has_begun.recv_timeout(PATIENCE).expect("a closure begins"));

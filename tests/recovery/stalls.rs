@@ -1,4 +1,4 @@
-//! An async holder survives a network that stalls for a part of its idle limit.
+//! Tests that an async lock holder survives a network stall that is shorter than its idle limit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,8 @@ use crate::fixture::*;
 
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
-/// The task ends with the stall, 15 seconds after the client has sent something.
+/// Partitions the network until 15 seconds after the client next sends data. The returned task ends when the stall
+/// does.
 fn stall(proxy: &Arc<Proxy>) -> JoinHandle<()> {
     proxy.partition();
     let proxy = proxy.clone();

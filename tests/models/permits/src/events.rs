@@ -1,4 +1,4 @@
-//! What may happen next, for the checker.
+//! The events that can happen in each state, and the model's implementation of stateright's `Model`.
 
 use stateright::{Model, Property};
 
@@ -17,16 +17,16 @@ pub struct Event {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum EventKind {
-    /// The client's own next step.
+    /// The client takes its next step in the protocol.
     Step,
-    /// A statement of the client finds this slot free.
+    /// The client's statement finds this slot free, and acquires it.
     FindFreeSlot(Lock),
-    /// The client asks for another section inside its section.
+    /// The client requests a nested section from within its section.
     Reenter,
     DeadlinePasses,
-    /// `KILL QUERY`. The response is lost, and what the statement has done so far stays.
+    /// A `KILL QUERY` hits the client's statement. The response is lost, but the statement's effects so far remain.
     Interrupt,
-    /// `KILL` of the session.
+    /// The client's session is killed.
     Kill,
 }
 
@@ -82,7 +82,8 @@ impl Model for Scenario {
 }
 
 impl Scenario {
-    /// Of clients that are alike and have not asked yet, the first one asks next: it makes no difference which does.
+    /// Returns whether the client is idle, and an identical client with a lower index is idle too. It makes no
+    /// difference which of the two starts first, so the checker explores only one order.
     fn is_redundant(&self, state: &State, client: Client) -> bool {
         let is_identical_and_idle =
             |other: Client| self.clients[other] == self.clients[client] && state.phases[other] == Phase::Idle;

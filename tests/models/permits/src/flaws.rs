@@ -1,4 +1,4 @@
-//! The claims find each mistake in the protocol.
+//! Tests that the checker finds each deliberate flaw in the protocol.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Panics unless the checker finds a run that breaks the claim.
+/// Panics unless the checker finds a run that violates `claim`.
 fn refute(claim: &'static str, scenario: Scenario) {
     let when = HasDiscoveries::AnyOf(BTreeSet::from([claim]));
     let checker = scenario.clone().checker().finish_when(when).spawn_bfs().join();

@@ -1,9 +1,11 @@
-//! The protocol of permits under a model checker: `N` holders at once, shared and exclusive, by named locks.
+//! Model-checks the protocol that builds permits and shared locks from named locks. `src/permits/mod.rs` defines the
+//! terms *slot* and *turnstile*. `Enter` is the first statement of a client that wants permits. It tries the turnstile
+//! and then the slots, without waiting.
 //!
-//! Each scenario runs in all orders of its clients' steps. Sessions and statements are killed at any moment, a few at
-//! most, and deadlines pass at any moment. That proves the protocol, not the code and no server.
+//! The checker explores every interleaving of the clients' steps. A few sessions or statements may be killed, and
+//! deadlines may pass, at any moment. This verifies the protocol, but neither the crate's code nor a real server.
 //!
-//! `cargo test --package permit-model -- --nocapture` prints the number of states, and the run that shows each flaw.
+//! `cargo test --package permit-model -- --nocapture` prints the number of states, and a counterexample for each flaw.
 
 mod events;
 mod flaws;

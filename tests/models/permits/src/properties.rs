@@ -1,4 +1,4 @@
-//! What must hold in each scenario, and what must be seen in it.
+//! The properties that the checker verifies: claims that must hold in every run, and states that some run must reach.
 
 use stateright::Property;
 
@@ -19,8 +19,10 @@ pub const EVERYBODY_ENDS: &str = "every client ends";
 pub const EVERYBODY_GETS_A_TURN: &str = "every client gets its turn";
 
 impl Scenario {
-    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two
-    /// stay true, and a run without end is possible in an endless scenario only.
+    /// Returns the properties that must hold in every run.
+    ///
+    /// Stateright evaluates an `eventually` property only at the final states of runs. That is enough here, because
+    /// both such properties stay true once they are true, and only an `endless` scenario has infinite runs.
     pub fn claims(&self) -> Vec<Property<Self>> {
         let mut claims = vec![
             Property::always(LIVE_SECTION_HOLDS, |scenario: &Self, state| {
@@ -55,7 +57,8 @@ impl Scenario {
         claims
     }
 
-    /// Returns what must be reachable. Otherwise, the claims could hold because nothing happens.
+    /// Returns the situations that some run must reach. Without these checks, the claims could hold just because
+    /// nothing happens.
     pub fn reachability_checks(&self) -> Vec<Property<Self>> {
         let mut reachability_checks = self.ends();
         let is_exclusive = |client: usize| self.is_exclusive(client);

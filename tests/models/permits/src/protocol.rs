@@ -1,7 +1,7 @@
-//! The protocol of permits, as clients follow it.
+//! The steps that a client takes to acquire and release permits.
 //!
-//! A statement runs lock by lock, and steps of other clients come between. What holds then, holds for atomic
-//! statements, too.
+//! In the model, a statement handles one lock at a time, and other clients may take steps in between. Any claim that
+//! holds under this assumption also holds if statements are atomic.
 
 use crate::{
     scenario::{Flaw, Scenario},
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Scenario {
-    /// Runs the client's own next step: a step of its statement, or what it does after the response.
+    /// Takes the client's next step, which either advances its running statement or reacts to a response.
     pub fn step(&self, state: &mut State, client: Client) {
         let phase = state.phases[client];
         if !state.server.is_alive(client) {
@@ -36,8 +36,8 @@ impl Scenario {
         };
     }
 
-    /// Returns the slots that ENTER, or a poll of the head, may find free. It may find any of them, because a statement
-    /// tries each slot at a moment of its own.
+    /// Returns the slots that the client's `Enter` statement or poll could acquire next. That may be any free slot,
+    /// because the statement tries each slot at a different moment.
     pub fn free_slots(&self, state: &State, client: Client) -> Vec<Lock> {
         let tries = matches!(state.phases[client], Phase::Entering | Phase::Polling)
             && state.server.is_alive(client)
@@ -59,7 +59,8 @@ impl Scenario {
         if state.server.try_acquire(client, TURNSTILE) { Phase::Entering } else { Phase::Busy }
     }
 
-    /// Is refused at once, because the session holds a lock of the family.
+    /// Handles a request for a nested section. Without a flaw, the request is refused at once, because the session
+    /// already holds one of the slots.
     fn reenter(&self, state: &mut State, client: Client) -> Phase {
         if !self.has(Flaw::UpgradeWaits) || self.is_exclusive(client) {
             return Phase::Working;
@@ -74,7 +75,8 @@ impl Scenario {
         Phase::Reentering
     }
 
-    /// Runs what ENTER or a poll does after it has tried the slots.
+    /// Finishes an `Enter` statement or a poll after it has tried the slots. If the client has enough slots, it
+    /// releases the turnstile in one step, and begins its section in the next.
     fn finish_poll(&self, state: &mut State, client: Client) -> Phase {
         let early = usize::from(self.has(Flaw::TurnstileReleasedBeforeLastSlot));
         let may_pass = state.server.slots_held(client) + early >= self.needs(client);
@@ -95,7 +97,8 @@ impl Scenario {
         Phase::AcquiringSlots
     }
 
-    /// Releases the next lock, in the reverse of the locking order, or reads the result if there is none.
+    /// Releases one lock, in the reverse of the locking order. If the session holds no more locks, the client ends with
+    /// `end`.
     fn release(&self, state: &mut State, client: Client, end: End) -> Phase {
         let mut locks = self.locking_order(client).into_iter().rev().chain([TURNSTILE]);
         let Some(lock) = locks.find(|lock| state.server.holds(client, *lock)) else { return Phase::Ended(end) };
@@ -103,7 +106,8 @@ impl Scenario {
         state.phases[client]
     }
 
-    /// A writer takes the last slot first, as in the crate's `Slots::all_names`.
+    /// Returns the slots in the order of acquisition. An exclusive client takes the last slot first, as in the crate's
+    /// `Slots::all_names`.
     fn locking_order(&self, client: Client) -> Vec<Lock> {
         let mut slots: Vec<_> = self.slots(client).collect();
         slots.rotate_right(usize::from(self.is_exclusive(client)));
@@ -143,7 +147,7 @@ impl Scenario {
         }
     }
 
-    /// A client learns of its session's death by its next statement.
+    /// Returns the next phase of a client whose session was killed. The client finds out with its next statement.
     fn after_death(&self, phase: Phase) -> Phase {
         match phase {
             Phase::Reentering | Phase::Querying(Interrupted::Reentry) => Phase::Working,

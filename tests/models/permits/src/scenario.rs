@@ -1,18 +1,19 @@
-//! What is checked: a few clients of one family, and what may happen to them.
+//! The parameters of a model check: the clients of one semaphore or shared lock, and the faults that may happen.
 
 use crate::server::{Client, Lock};
 
-/// A few clients, each with one session. A client wants one section, or one after the other if the scenario is endless.
+/// A set of clients with one session each. A client runs one section, or repeats its section forever if `endless` is
+/// set.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub clients: Vec<Request>,
     /// How many permits may be held at once.
     pub bound: usize,
-    /// How many times a session or a statement is killed, each at any moment.
+    /// The maximum number of times that a session or a statement is killed in a run.
     pub faults: u8,
-    /// Whether deadlines may pass, at any moment of a wait.
+    /// Whether a wait may time out, which can then happen at any moment.
     pub deadlines: bool,
-    /// How many times clients ask for another section inside theirs.
+    /// The maximum number of nested sections that the clients request in a run.
     pub reentries: u8,
     pub endless: bool,
     pub flaw: Option<Flaw>,
@@ -21,7 +22,7 @@ pub struct Scenario {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Request {
     pub wants: Wants,
-    /// The number of slots in the family, as the client's program has it.
+    /// The number of slots that this client's program is configured with.
     pub slots: usize,
 }
 
@@ -31,7 +32,7 @@ pub enum Wants {
     Exclusive,
 }
 
-/// A mistake in the protocol, which the claims must find.
+/// A deliberate mistake in the protocol. The checker must find a run in which the mistake violates a claim.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Flaw {
     SlotsBeforeTurnstile,
@@ -39,18 +40,19 @@ pub enum Flaw {
     ExclusiveWithoutTurnstile,
     InterruptedMeansNotHeld,
     InterruptedReentryReleases,
-    /// A section that holds a permit and wants to be exclusive is refused only after it has waited for the turnstile.
+    /// A section that holds a permit and requests exclusive access waits for the turnstile before it is refused.
     UpgradeWaits,
     DeadSessionEndsOk,
 }
 
 impl Scenario {
-    /// Creates a scenario of clients of one program. Nothing happens to them.
+    /// Creates a scenario without faults in which all clients agree on the number of slots.
     pub fn new(slots: usize, wants: &[Wants]) -> Self {
         Self::of_programs(wants.iter().map(|wants| Request { wants: *wants, slots }).collect())
     }
 
-    /// Creates a scenario of clients of several programs. Its bound is the largest of theirs.
+    /// Creates a scenario without faults in which clients may disagree on the number of slots. The bound is the largest
+    /// of those numbers.
     pub fn of_programs(clients: Vec<Request>) -> Self {
         let bound = clients.iter().map(|client| client.slots).max().unwrap();
         Self { clients, bound, faults: 0, deadlines: false, reentries: 0, endless: false, flaw: None }

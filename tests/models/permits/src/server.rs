@@ -1,9 +1,9 @@
-//! A server's locks: exclusive, owned by sessions, handed to their waiters first come, first served.
+//! The model of a server's named locks. Each lock has at most one owner, and is granted to waiters in order of arrival.
 
-/// The number of a client, and of its session.
+/// The index of a client and of its session.
 pub type Client = usize;
 
-/// The number of a lock of the family: the turnstile, then the slots from 1.
+/// The index of a named lock. The turnstile is 0, and the slots are numbered from 1.
 pub type Lock = usize;
 
 pub const TURNSTILE: Lock = 0;
@@ -41,7 +41,7 @@ impl Server {
         }
     }
 
-    /// Leaves the waiters, as by a timeout or `KILL QUERY`.
+    /// Ends the client's wait, as a timeout or `KILL QUERY` does.
     pub fn stop_waiting(&mut self, client: Client) {
         for lock in &mut self.locks {
             lock.waiters.retain(|waiter| *waiter != client);
@@ -92,7 +92,8 @@ impl Server {
         self.locks.iter().position(|lock| lock.waiters.contains(&client))
     }
 
-    /// Returns the last slot that the client holds, or else the turnstile if it holds that.
+    /// Returns the highest slot that the client holds. If it holds no slot but holds the turnstile, returns the
+    /// turnstile.
     pub fn last_held(&self, client: Client) -> Option<Lock> {
         (TURNSTILE..self.locks.len()).rev().find(|lock| self.holds(client, *lock))
     }

@@ -1,4 +1,4 @@
-//! A moment of a run: the server's locks, the phase of each client, and what the claims need to remember.
+//! The state of the whole model: the server's locks, each client's phase, and the history that the claims need.
 
 use std::{collections::BTreeSet, mem};
 
@@ -18,36 +18,36 @@ pub struct State {
 
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Phase {
-    /// Has not asked yet.
+    /// The client has not sent a statement yet.
     Idle,
-    /// ENTER runs, and the session has acquired the turnstile. If the turnstile is taken, ENTER ends at once, in
-    /// `Busy`.
+    /// The client's `Enter` statement has acquired the turnstile, and is trying the slots.
     Entering,
-    /// ENTER has responded that the turnstile is taken. No statement runs.
+    /// The client's `Enter` statement found the turnstile taken. No statement is running.
     Busy,
-    /// Waits for the turnstile, or holds it and does not know that yet.
+    /// The client is waiting for the turnstile, or has been granted it and does not know that yet.
     Queued,
-    /// Holds the turnstile, and polls for free slots.
+    /// The client holds the turnstile, and polls for free slots.
     Polling,
-    /// Exclusive: holds the turnstile, and waits for one slot after the other.
+    /// An exclusive client holds the turnstile, and waits for each slot in turn.
     AcquiringSlots,
-    /// Runs its section.
+    /// The client is running its section.
     Working,
-    /// Runs its section, and in it asks for another one.
+    /// The client is requesting a nested section from within its section.
     Reentering,
-    /// The section is over, and its release runs, lock by lock. The session held all its locks when the release began.
+    /// The client is releasing its locks one by one after its section. It held all of them when the release began.
     Releasing,
-    /// After its statement was interrupted, asks which locks the session holds.
+    /// The client is querying which locks its session holds, because a statement was interrupted.
     Querying(Interrupted),
-    /// Releases what the session holds, lock by lock, and then ends.
+    /// The client is releasing any locks that its session holds, one by one, and will then end with this result.
     Cleaning(End),
     Ended(End),
 }
 
-/// A statement whose response is lost. It may have had its effect, a part of it, or none.
+/// The statement that a `KILL QUERY` interrupted. It may have taken effect fully, partly, or not at all.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Interrupted {
-    /// The first statement. The client can't tell whether a lock that the session holds is an outer section's.
+    /// The client's first statement. If the session now holds a lock, the client can't tell whether this statement or
+    /// an outer section acquired it.
     First,
     Later,
     Reentry,
@@ -63,30 +63,31 @@ pub enum End {
     Interrupted,
     /// The first statement was interrupted and the session held a lock, so the client has killed the session.
     InDoubt,
-    /// The session was killed before the section.
+    /// The session was killed before the section began.
     Failed,
 }
 
-/// What the locks and the phases alone don't show.
+/// The facts about earlier states that the claims need.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub struct History {
-    /// The clients that came to the turnstile and don't have all their slots yet, in the order in which they came.
+    /// The clients that have reached the turnstile and don't have all their slots yet, in order of arrival.
     pub line: Vec<Waiter>,
     /// Whether a client got all its slots before another client that had come earlier.
     pub was_overtaken: bool,
-    /// Clients whose sections overlapped, although the bound forbids that. They must not all end as `Ok`.
+    /// The sets of clients whose sections overlapped in excess of the bound. The sections in such a set must not all
+    /// end as `Ok`.
     pub overlaps: BTreeSet<Vec<Client>>,
 }
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Waiter {
     pub client: Client,
-    /// How many other clients have got all their slots since this one came.
+    /// The number of other clients that have got all their slots since this client arrived.
     pub grants_since_arrival: usize,
 }
 
 impl Phase {
-    /// Returns whether the client has asked and is not in its section yet.
+    /// Returns whether the client has started to acquire its locks, but has not begun its section.
     pub fn is_before_section(self) -> bool {
         matches!(self, Self::Entering | Self::Busy | Self::Queued | Self::Polling | Self::AcquiringSlots)
     }
@@ -95,7 +96,7 @@ impl Phase {
         matches!(self, Self::Working | Self::Reentering | Self::Querying(Interrupted::Reentry))
     }
 
-    /// Returns what a `KILL QUERY` interrupts now.
+    /// Returns the statement that a `KILL QUERY` would interrupt in this phase.
     pub fn statement(self, is_exclusive: bool) -> Option<Interrupted> {
         match self {
             Self::Idle | Self::Entering => Some(Interrupted::First),
@@ -104,7 +105,7 @@ impl Phase {
             Self::Reentering => Some(Interrupted::Reentry),
             Self::Releasing => Some(Interrupted::Release),
             Self::Cleaning(end) => Some(Interrupted::Cleaning(end)),
-            // A query that is interrupted is asked again.
+            // Interrupting the query in `Querying` changes nothing, because the client repeats that query.
             Self::Busy | Self::Working | Self::Querying(_) | Self::Ended(_) => None,
         }
     }
@@ -127,7 +128,8 @@ impl State {
         0..self.phases.len()
     }
 
-    /// Returns the clients in their sections, also those that don't know yet that their session is dead.
+    /// Returns the clients that are running their sections, including those that don't know yet that their session is
+    /// dead.
     pub fn in_section(&self) -> impl Iterator<Item = Client> + '_ {
         self.clients().filter(|client| self.phases[*client].is_section())
     }
@@ -136,7 +138,7 @@ impl State {
         self.server.slots_held(client) >= scenario.needs(client)
     }
 
-    /// Remembers what has happened since the state before.
+    /// Updates the history with the changes since the state `before`.
     pub fn update_history(&mut self, scenario: &Scenario, before: &State) {
         for client in self.clients() {
             if self.has_all_slots(scenario, client) && !before.has_all_slots(scenario, client) {

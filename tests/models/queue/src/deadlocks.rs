@@ -1,4 +1,4 @@
-//! Threads that wait for each other.
+//! Tests the queue's deadlock detection.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::{
     sync::Deadline::{Expires, Never},
 };
 
-/// How the thread came to the second key's turn while it had the first one's.
+/// Runs a section for the key `inner` within a section for the key `outer`, and returns the inner section's result.
 fn nested_sections(harness: &Harness, outer: usize, inner: usize) -> TurnResult {
     match harness.section_with(outer, Never, true, || harness.section(inner, Never)) {
         (Turn | TurnWithHandOff, Some(inner)) => inner,
@@ -19,7 +19,8 @@ fn nested_sections(harness: &Harness, outer: usize, inner: usize) -> TurnResult 
     }
 }
 
-/// Each thread enters the second key within the first. All outcomes: which of them were refused, because of a deadlock.
+/// Runs `nested_sections` on one thread for each pair of keys. Each outcome in the returned set shows which threads got
+/// `Deadlock`.
 fn deadlock_outcomes<const N: usize>(threads: [(usize, usize); N]) -> BTreeSet<[bool; N]> {
     explore(move |harness| {
         let threads =
@@ -62,7 +63,7 @@ fn a_thread_knows_whether_it_has_another_turn() {
     assert_eq!(outcomes, BTreeSet::from([(true, [false, false], true)]));
 }
 
-/// A turn that moves to another thread is not the business of the one that got it.
+/// A detached turn may have moved to another thread, so the queue must not treat the original thread as its owner.
 #[test]
 fn a_thread_that_detached_its_turn_may_wait_for_the_same_key() {
     let outcomes = explore(|harness| {
@@ -82,7 +83,8 @@ fn waiting_for_a_detached_turn_is_not_a_deadlock() {
         let (turn, _) = harness.queue.enter(&0, Never, false).unwrap();
         turn.detach();
         let new_owner = harness.spawn(move |_| drop(turn));
-        // It waits, perhaps, for a turn of the thread that gave the other one away.
+        // `other` may own the turn for key 1 while it waits for the detached turn. The main thread then waits for
+        // `other`, which must not count as a deadlock.
         let other = harness.spawn(|harness| nested_sections(harness, 1, 0));
         let result = harness.section(1, Never);
         new_owner.join().unwrap();

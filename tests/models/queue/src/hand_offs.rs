@@ -1,5 +1,5 @@
-//! What passes from turn to turn. That every hand-off that was passed is taken up, and that nobody takes up a lock that
-//! is held already or was left behind, is checked after every run and at every acquire.
+//! Tests hand-offs between turns. The harness also checks that no lock is acquired twice or leaked, and that every
+//! hand-off is received unless the model drops an entry.
 
 use std::collections::BTreeSet;
 
@@ -35,9 +35,9 @@ fn a_hand_off_returns_to_the_owner_if_the_only_waiter_timed_out() {
     let expected = [
         ((false, false), Turn),
         ((false, false), TimedOut),
-        ((false, true), TurnWithHandOff), // Came between the query and the pass.
-        ((true, true), TurnWithHandOff),  // Maybe as its time ran out.
-        ((true, false), TimedOut),        // Left between the query and the pass.
+        ((false, true), TurnWithHandOff), // The waiter arrived between `can_pass` and `pass`.
+        ((true, true), TurnWithHandOff),  // The waiter may have been just about to time out.
+        ((true, false), TimedOut),        // The waiter left between `can_pass` and `pass`.
     ];
     assert_eq!(outcomes, BTreeSet::from(expected));
 }

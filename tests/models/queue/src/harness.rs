@@ -1,4 +1,4 @@
-//! What all models share: a queue, the locks on the server that it is there for, and threads with sections.
+//! The harness for all queue models. It has a queue, simulated server locks, and helpers that run sections.
 
 use std::{
     cell::Cell,
@@ -15,7 +15,7 @@ use crate::{
     sync::{Condvar, Deadline},
 };
 
-/// How a thread came to its turn, or why it did not.
+/// How a thread got its turn, or why it did not get it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TurnResult {
     Turn,
@@ -35,18 +35,19 @@ impl From<NoTurn> for TurnResult {
     }
 }
 
-/// Loom's threads take turns on one real thread, so that `Rc` and `Cell` will do for what is not checked.
+/// The state of one run. Loom runs all of its threads on one OS thread, so `Rc` and `Cell` are safe for the data that
+/// loom need not check.
 pub(crate) struct Harness {
     pub(crate) queue: Queue<usize, Held>,
-    /// For each key, whether the server has granted its lock. The cell panics if two threads access it without the
-    /// queue having put one before the other, also if they don't meet.
+    /// For each key, whether the server has granted its lock. Loom's cell panics if the queue fails to order two
+    /// threads' accesses, even if those accesses don't overlap in this run.
     granted: [Rc<CheckedCell<bool>>; 4],
     passed: Cell<u32>,
     received: Cell<u32>,
     drops_entries: Cell<bool>,
 }
 
-/// The hand-off: a lock that the server has granted, released when dropped.
+/// The value that is handed off. It represents a granted lock, and releases that lock when dropped.
 pub(crate) struct Held(Rc<CheckedCell<bool>>);
 
 impl Drop for Held {
@@ -55,7 +56,7 @@ impl Drop for Held {
     }
 }
 
-/// Runs the model for every order of events. Returns what came out, each outcome once.
+/// Runs `model` for every interleaving that loom explores, and returns the set of distinct outcomes.
 pub(crate) fn explore<O>(model: impl Fn(&Rc<Harness>) -> O + Send + Sync + 'static) -> BTreeSet<O>
 where
     O: Ord + Send + 'static,
@@ -73,7 +74,6 @@ where
     mem::take(&mut outcomes.lock().unwrap())
 }
 
-/// What the threads return, after their end.
 pub(crate) fn join<T, const N: usize>(threads: [thread::JoinHandle<T>; N]) -> [T; N] {
     threads.map(|thread| thread.join().unwrap())
 }
@@ -89,7 +89,7 @@ impl Harness {
         }
     }
 
-    /// Nobody is left in line, no hand-off is left behind, no lock is held.
+    /// Asserts that the run has left behind no waiter, hand-off or held lock.
     fn assert_clean(&self) {
         let all_received = self.received == self.passed;
         assert!(all_received || self.drops_entries.get(), "every hand-off that was passed was taken up");
@@ -108,18 +108,17 @@ impl Harness {
         thread::spawn(move || run(&harness))
     }
 
-    /// Asks the server for a lock, which must be free.
+    /// Acquires the simulated server lock, and panics if that lock is already held.
     pub(crate) fn acquire(&self, key: usize) -> Held {
         assert!(!self.granted[key].replace(true), "lock {key} is held by another thread, or left behind");
         Held(self.granted[key].clone())
     }
 
-    /// A section that can be handed the lock, and hands it on.
+    /// Runs an empty section that accepts a hand-off, and tries to hand off the lock at its end.
     pub(crate) fn section(&self, key: usize, deadline: Deadline) -> TurnResult {
         self.section_with(key, deadline, true, || ()).0
     }
 
-    /// A section that acquires and releases the lock.
     pub(crate) fn section_without_hand_off(&self, key: usize, deadline: Deadline) -> TurnResult {
         self.section_with(key, deadline, false, || ()).0
     }
@@ -148,13 +147,13 @@ impl Harness {
         (result, Some(done))
     }
 
-    /// As a task whose future is dropped, in line or when its turn has come.
+    /// Simulates a task whose future is dropped, either while it waits or after it was given the turn.
     pub(crate) fn drop_entry(&self, key: usize) {
         self.drops_entries.set(true);
         drop(self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())));
     }
 
-    /// A task whose time is up, called or not.
+    /// Simulates a task that times out right after joining the line. Returns whether it got the turn anyway.
     pub(crate) fn time_out(&self, key: usize) -> bool {
         let (turn, hand_off) = match self.queue.enqueue(&key, thread::current().id(), true, Arc::new(Condvar::new())) {
             Ok(turn) => (turn, None),
@@ -170,8 +169,8 @@ impl Harness {
         true
     }
 
-    /// Ends a turn. The next thread gets the lock if it can use it. Returns the response of `can_pass` and the outcome
-    /// of `pass`.
+    /// Ends a turn, and passes the lock to the next waiter if that waiter accepts it. Returns the result of `can_pass`,
+    /// and whether `pass` succeeded.
     pub(crate) fn hand_off(&self, turn: Turn<usize, Held>, held: Held) -> (bool, bool) {
         let can_pass = turn.can_pass();
         match turn.pass(held) {

@@ -1,7 +1,10 @@
-//! The in-process queue under loom: each model runs once for every order in which its threads can come to the queue's
-//! mutex, time out and be called. Loom ends a run with a panic if all threads wait: a wake-up was lost.
+//! Model-checks the in-process queue with loom. The overview in `src/queue/mod.rs` defines the terms.
 //!
-//! Bounded to three preemptions; `LOOM_MAX_PREEMPTIONS` sets another bound. With fewer, not all outcomes are reached.
+//! Each test runs once for every order in which its threads can lock the queue's mutex, time out and be woken. Loom
+//! panics if all threads are blocked, which reveals a lost wake-up.
+//!
+//! Runs are limited to three preemptions, because fewer would not reach all outcomes. Set `LOOM_MAX_PREEMPTIONS` to
+//! change the limit.
 
 #[path = "../../../../src/queue/group.rs"]
 mod group;

@@ -1,4 +1,5 @@
-//! Sections that have handed their lock on, and learn whether they held it to the end.
+//! Tests group confirmation, in which a section hands off its lock and then waits for proof that the lock was held
+//! until the section's end.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::{
     sync::Deadline::{self, Expires, Never, SpuriousWakeup},
 };
 
-/// In a thread of its own: whether the lock was held to this section's end.
+/// Calls `member.wait` on a new thread.
 fn spawn_wait(member: Member<u64>, deadline: Deadline) -> loom::thread::JoinHandle<Option<bool>> {
     loom::thread::spawn(move || member.wait(deadline))
 }
@@ -55,7 +56,7 @@ fn a_wait_that_times_out_before_the_proof_returns_none() {
     assert_eq!(outcomes, BTreeSet::from([None, Some(true)]));
 }
 
-/// The one that asks on another connection, and the ones before it; not the ones behind, whatever the end of the group.
+/// `querier` stands for a section that checks the lock itself, on another connection.
 #[test]
 fn a_members_own_proof_covers_earlier_members_but_not_later_ones() {
     let outcomes = explore(|_| {
@@ -91,7 +92,7 @@ fn a_disproved_lock_is_lost_for_earlier_and_later_members() {
         let group = Group::new(7);
         let (before, querier) = (spawn_wait(group.join(), Never), group.join());
         querier.disprove();
-        // It was acquired anew, by hand.
+        // This proof comes too late. It stands for a session that has acquired the lost lock again with raw SQL.
         group.prove();
         let later = group.join();
         (before.join().unwrap(), querier.wait(Never), later.wait(Never))

@@ -1,23 +1,22 @@
-//! What the queue needs of threads and time, as in `src/queue/sync.rs`, but loom's. Loom knows no time: a wait with a
-//! deadline may end at any moment.
+//! Replaces `src/queue/sync.rs` with primitives that are based on loom. Loom has no clock, so a wait with a deadline
+//! may time out at any moment.
 
 use std::{
     cell::RefCell,
     ops::{Deref, DerefMut},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
-// Loom's `Arc` would only be more places to switch threads at.
+// Use std's `Arc`, because loom's would only add more points at which to switch threads.
 pub(crate) use std::sync::Arc;
 
 pub(crate) use loom::thread::{ThreadId, current};
 
-/// When a wait times out.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Deadline {
     Never,
-    /// At any moment: before or after anything that another thread does.
+    /// The wait may time out before or after any step of another thread.
     Expires,
-    /// Never; but it wakes up once for no reason, as a real one may.
+    /// The wait never times out, but the first wait on each condition variable wakes up spuriously.
     SpuriousWakeup,
 }
 
@@ -33,7 +32,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Loom's, and the way back to the mutex.
+/// Loom's guard, together with its mutex so that `wait` can unlock and relock it.
 pub(crate) struct MutexGuard<'m, T> {
     mutex: &'m Mutex<T>,
     guard: loom::sync::MutexGuard<'m, T>,
@@ -76,7 +75,7 @@ loom::lazy_static! {
     static ref WAITERS: RefCell<Vec<ThreadId>> = RefCell::new(Vec::new());
 }
 
-/// Which threads have waited in this run, in the order in which they began.
+/// Returns the threads that have waited in this run, in the order in which they began to wait.
 pub(crate) fn waiters_in_order() -> Vec<ThreadId> {
     WAITERS.borrow().clone()
 }

@@ -1,4 +1,4 @@
-//! Whose turn it is, and when.
+//! Tests which thread gets the turn, and when.
 
 use std::{
     cell::RefCell,
@@ -65,8 +65,8 @@ fn turns_come_in_the_order_of_arrival() {
 
         let (mut line, mut served) = (waiters_in_order(), served.take());
         let arrived = line.len();
-        line.retain(|thread| served.contains(thread)); // Not who left.
-        served.retain(|thread| line.contains(thread)); // Not who came when nobody was there.
+        line.retain(|thread| served.contains(thread)); // Ignore threads that timed out.
+        served.retain(|thread| line.contains(thread)); // Ignore threads that never had to wait.
         assert_eq!(served, line);
         arrived
     });
@@ -124,7 +124,8 @@ fn an_owner_that_enters_its_own_line_again_is_refused_at_once() {
     let outcomes = explore(|harness| {
         let other = harness.spawn(|harness| harness.section(0, Never));
         let outer = harness.section_with(0, Never, true, || {
-            harness.section_with(1, Never, true, || harness.section(0, Never)) // Within another key's, too.
+            // The second request for key 0 is refused even from within the turn for another key.
+            harness.section_with(1, Never, true, || harness.section(0, Never))
         });
         other.join().unwrap();
         outer.1.unwrap()
@@ -139,7 +140,7 @@ fn two_keys_do_not_disturb_each_other() {
         let held = harness.acquire(0);
         let waits = harness.spawn(|harness| harness.section(0, Never));
         let others = [(); 2].map(|()| harness.spawn(|harness| harness.section(1, Never)));
-        let others = join(others); // While the first key's turn lasts.
+        let others = join(others); // These threads finish while key 0's turn is still owned.
         harness.hand_off(turn, held);
         (waits.join().unwrap(), others.contains(&TurnResult::TurnWithHandOff))
     });

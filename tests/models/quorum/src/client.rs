@@ -1,4 +1,4 @@
-//! A client's side: its protocol, its sessions, and the commands that are on their way.
+//! The model of a client: its protocol state, its sessions, and its commands in flight.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -11,27 +11,27 @@ use crate::{
     scenario::{Client, Scenario, Server},
 };
 
-/// What a query and a grant have in place of their moments: of the queries that a client sends between two grants, it
-/// makes no difference which one is the first.
+/// A logical timestamp for queries and grants. It advances only when a node becomes a candidate, because the order of
+/// the queries between two such events does not matter.
 pub type Tick = u8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Process {
     pub protocol: Protocol,
-    /// While it works.
+    /// The section's members and candidates. `None` unless the closure is running.
     pub membership: Option<Membership<Tick>>,
-    /// How many nodes it has acquired while it works.
+    /// The logical time, which advances whenever a node becomes a candidate.
     pub clock: Tick,
-    /// Whether one of them became a member.
+    /// Whether a candidate has become a member during the section.
     pub has_joined: bool,
     pub stage: Stage,
-    /// To each node, in the client's order.
+    /// The link to each node, in the client's order of nodes.
     pub links: Vec<Link>,
     pub attempts_left: u8,
     /// The nodes that have confirmed their release.
     pub confirmed: NodeSet,
-    /// The clients whose sections overlapped with this one's, as bits. Forgotten if one of the two doesn't end as
-    /// `Ok`.
+    /// A bit set of the clients whose sections overlapped with this client's. A bit is cleared if either section does
+    /// not end as `Ok`.
     pub overlapped: u8,
 }
 
@@ -40,7 +40,7 @@ pub enum Stage {
     Acquiring,
     Working,
     Releasing,
-    /// Begins again, if it has attempts left.
+    /// The client is between attempts, and starts another one if it has any left.
     Paused,
     Ended(End),
 }
@@ -55,7 +55,7 @@ pub enum End {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Link {
-    /// The node's name.
+    /// The node's name, which is the number of the server that the node initially leads to.
     pub name: Server,
     pub session: Session,
     pub command: Pending,
@@ -63,11 +63,11 @@ pub struct Link {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Session {
-    /// There is none, or the client has given it up.
+    /// The client has no session on the node, or has detached it.
     #[default]
     None,
     Alive(Server),
-    /// Killed, or gone with its server. The client learns of it by the next command.
+    /// The session was killed, or its server crashed. The client finds out with its next command.
     Dead,
 }
 
@@ -75,11 +75,12 @@ pub enum Session {
 pub enum Pending {
     #[default]
     Nothing,
-    /// The server has not executed it yet.
+    /// The server has not yet executed this command.
     Command(Command),
-    /// The client has not heard it yet.
+    /// The client has not yet received this response.
     Response(Response),
-    /// The session holds the lock, as the response to a query that was sent then. The client has not heard it yet.
+    /// A ping that was sent at this time found that the session holds the lock. The client has not yet received the
+    /// response.
     Holds(Tick),
 }
 
@@ -102,7 +103,7 @@ impl Process {
         0..self.links.len()
     }
 
-    /// Returns whether there is nothing that the client will still do.
+    /// Returns whether the client has finished, and will take no further step.
     pub fn is_settled(&self) -> bool {
         match self.stage {
             Stage::Paused => self.attempts_left == 0,
@@ -115,12 +116,13 @@ impl Process {
         matches!(self.stage, Stage::Acquiring | Stage::Working | Stage::Releasing)
     }
 
-    /// Returns the nodes that count.
+    /// Returns the members during a section, and otherwise the nodes that the protocol counts as held.
     pub fn held(&self) -> NodeSet {
         self.membership.as_ref().map_or(self.protocol.held(), Membership::members)
     }
 
-    /// Returns whether the client works, and a node that doesn't count may have its lock, or have it soon.
+    /// Returns whether the closure is running, and a node that is not a member may hold the lock or be about to acquire
+    /// it.
     pub fn has_joining_node(&self) -> bool {
         let Some(membership) = &self.membership else { return false };
         let is_known =
@@ -133,7 +135,7 @@ impl Process {
         !self.is_settled() && (self.attempts_left > 0 || self.links.iter().any(is_connecting))
     }
 
-    /// Flawed: counts the majority of the nodes that have a session.
+    /// Implements `Flaw::MajorityOfReachable`: restarts the protocol with a majority of only the connected nodes.
     pub fn shrink_to_reachable(&mut self, rules: Rules) -> Option<Step> {
         let reachable = self.links.iter().filter(|link| link.session != Session::None).count();
         self.protocol = Protocol::new(Rules { majority: reachable / 2 + 1, ..rules });
@@ -141,7 +143,7 @@ impl Process {
         self.repeat_responses()
     }
 
-    /// Flawed: puts a node that doesn't respond behind the others, and asks it once more.
+    /// Implements `Flaw::SkippedComesLast`: moves a failed node to the end of the order, where it is tried again.
     pub fn put_last(&mut self, node: usize, mut rules: Rules) {
         self.links[node..].rotate_left(1);
         rules.required = rules.required.map(|index| match index.cmp(&node) {
@@ -162,7 +164,7 @@ impl Process {
 }
 
 impl Link {
-    /// Returns a number of 8 bits that no other session and command have, as long as there are few servers.
+    /// Encodes the session and the pending command in 8 bits. The code is unique as long as there are few servers.
     pub fn code(&self) -> u64 {
         let session = match self.session {
             Session::None => 0,

@@ -1,4 +1,4 @@
-//! What may happen next, for the checker.
+//! The events that can happen in each state, and the model's implementation of stateright's `Model`.
 
 use stateright::{Model, Property};
 
@@ -16,38 +16,39 @@ pub enum Event {
     Server(Server, ServerEvent),
 }
 
-/// Of a client, and of the node at this place in its order.
+/// An event at one client. A `usize` identifies a node by its index in that client's list of nodes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ClientEvent {
     Start,
-    /// The server executes the command. If it is `Connect`, the client hears it at once: nobody else can see the
-    /// difference.
+    /// The server executes the command. The response to `Connect` arrives in the same step, because no other client
+    /// could observe a delay.
     Execute(Command, usize),
     Receive(Response, usize),
     DeadlinePasses(usize),
-    /// The client gives up the session. If the session is alive and the node can be reached, that is a fault.
+    /// The client treats the node as failed, and detaches its session. This counts as a fault if the session is alive
+    /// or the connection attempt could have succeeded.
     FailNode(usize),
-    /// While the closure runs, another session tries to acquire the node.
+    /// While the closure runs, the client tries to acquire the lock on a node that is not a member, with a new session.
     Join(usize),
-    /// The client has not heard of the session for too long, but will ask it again.
+    /// The client removes a member that has been silent for too long, but keeps the session and may ping it again.
     FallSilent(usize),
     /// The server responds that the session holds the lock.
     Ping(usize),
     ReceivePing(Tick, usize),
-    /// The closure is over, and has left a transaction open on this node.
+    /// The closure returns. The value is the node on which it left a transaction open, if any.
     Finish(Option<usize>),
     SkipResponses,
     Kill(usize),
     Die,
-    /// Flawed.
+    /// Happens only with `Flaw::JoinsAtTheEnd`.
     JoinAtTheEnd(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ServerEvent {
-    /// The session of the ghost that has the lock is gone.
+    /// The detached session that holds the lock ends, which frees the lock.
     DetachedEnds,
-    /// A session that was given up acquires the lock.
+    /// A detached session of this client acquires the lock, because its command was still in flight.
     DetachedAcquires(Client),
     Restart,
     Crash,
@@ -143,7 +144,7 @@ impl Scenario {
         }
     }
 
-    /// What may become of the command, and of its response.
+    /// Emits the possible events for the node's pending command or response.
     fn command_events(&self, state: &State, client: Client, node: usize, emit: &mut impl FnMut(ClientEvent)) {
         let process = &state.clients[client];
         let link = process.links[node];
@@ -166,14 +167,14 @@ impl Scenario {
         }
     }
 
-    /// What may become of the session.
+    /// Emits the possible events for the client's session on the node.
     fn session_events(&self, state: &State, client: &Process, node: usize, emit: &mut impl FnMut(ClientEvent)) {
         let link = client.links[node];
         let is_alive = matches!(link.session, Session::Alive(_));
         if is_alive && self.may_fault(state, Fault::Kill) {
             emit(ClientEvent::Kill(node));
         }
-        // Nobody needs the response unless there is a newcomer.
+        // A ping's response matters only while a node is joining the section, so no other pings are modelled.
         if (is_alive || self.has(Flaw::UnqueriedMemberConfirms) && link.session == Session::Dead)
             && client.has_joining_node()
             && link.command == Pending::Nothing
@@ -215,7 +216,7 @@ impl Scenario {
         }
     }
 
-    /// A wait is executed when the lock is free.
+    /// Returns whether the server can execute the command now. A `Wait` is executed only once the lock is free.
     fn is_executable(&self, state: &State, client: Client, link: Link, command: Command) -> bool {
         match (command, link.session) {
             (Command::Connect, _) => !is_unusable(self, state, link),
@@ -229,7 +230,7 @@ impl Scenario {
         }
     }
 
-    /// Returns whether the node's name leads to another server, or to one that is down.
+    /// Returns whether the node's name leads to a different server than before, or to a server that is down.
     fn is_unreachable(&self, state: &State, link: Link) -> bool {
         let is_another = state.swapped == Some(link.name) && !self.has(Flaw::AnyServerIsTheNode);
         is_another || state.hosts[state.server_of(link.name)].is_down
@@ -251,7 +252,8 @@ impl Scenario {
     }
 }
 
-/// A client learns of a session's end by a command, or by its pings while it holds the lock.
+/// Returns whether the client could notice a failure of the node now. That takes a pending command, or the periodic
+/// pings on a held node or during a section.
 fn may_fail_node(client: &Process, node: usize) -> bool {
     let link = client.links[node];
     match link.command {
@@ -261,7 +263,8 @@ fn may_fail_node(client: &Process, node: usize) -> bool {
     }
 }
 
-/// Returns whether there is no session, and can't be one.
+/// Returns whether the link has no live session. While the client is connecting, returns whether the node is
+/// unreachable.
 fn is_unusable(scenario: &Scenario, state: &State, link: Link) -> bool {
     match link.command {
         Pending::Command(Command::Connect) => scenario.is_unreachable(state, link),

@@ -1,4 +1,4 @@
-//! What each fault changes, and what a session leaves behind.
+//! The effects of faults and of detached sessions on the model's state.
 
 use crate::{
     client::{End, Pending, Session, Stage},
@@ -34,7 +34,8 @@ impl State {
         self.end(scenario, client, Stage::Ended(End::Died));
     }
 
-    /// The client doesn't know what becomes of the session, of its lock, or of the command that was on its way.
+    /// Makes the client stop using its session on the node. The session may keep its lock, and a command in flight may
+    /// still acquire the lock later.
     pub fn detach(&mut self, client: Client, node: usize) {
         let link = &mut self.clients[client].links[node];
         let may_still_acquire = matches!(link.command, Pending::Command(Command::Acquire | Command::Wait));
@@ -44,7 +45,7 @@ impl State {
         (link.session, link.command) = (Session::None, Pending::Nothing);
     }
 
-    /// A command of a session that was given up is executed after all.
+    /// Executes a late command of a detached session, which thereby acquires the lock.
     pub fn execute_late(&mut self, scenario: &Scenario, server: Server, client: Client) {
         let host = &mut self.hosts[server];
         host.late_acquires[client] -= 1;

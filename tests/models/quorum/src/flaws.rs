@@ -1,4 +1,5 @@
-//! The claims find each mistake: in the rules, and in the driver that carries out the commands of the protocol.
+//! Tests that the checker finds each deliberate flaw, whether it is in the quorum's rules or in the code that carries
+//! out the protocol's commands.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use crate::{
     scenario::{Fault::*, Flaw, Scenario},
 };
 
-/// Panics unless the checker finds a run that breaks the claim.
+/// Panics unless the checker finds a run that violates `claim`.
 pub fn refute(claim: &'static str, scenario: Scenario) {
     let when = HasDiscoveries::AnyOf(BTreeSet::from([claim]));
     let scenario = Scenario { keeps_client_order: true, ..scenario };
@@ -74,7 +75,8 @@ fn counting_an_unconfirmed_candidate_lets_sections_overlap() {
     }
 }
 
-/// The session of a node that was out acquires the lock after all, while another session with the node is a member.
+/// A node's detached session acquires the lock late, while the node is a member through a newer session. That grant
+/// must not count as a confirmation from the newer session.
 #[test]
 fn treating_a_grant_as_a_members_confirmation_lets_sections_overlap() {
     let flaw = Some(Flaw::GrantConfirmsMember);

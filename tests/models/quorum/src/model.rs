@@ -1,10 +1,11 @@
-//! The protocol of a quorum under a model checker: the crate's own `protocol.rs` and `membership.rs`, on servers that
-//! crash and forget, with sessions that are killed, responses that never come and clients that die.
+//! Model-checks the quorum's real `protocol.rs` and `membership.rs`. In the model, servers crash and lose their locks,
+//! sessions are killed, responses never arrive, and clients die. The overview in `src/quorum/mod.rs` defines the terms.
+//! A *detached* session is one that its client has stopped using, but that may live on at the server.
 //!
-//! Each scenario runs in all orders of its steps. Faults come at any moment, a few at most. That proves the protocol,
-//! not the driver that carries out its commands, and no server.
+//! The checker explores every interleaving of each scenario's steps, with a few faults at any moment. This verifies the
+//! protocol, but neither the code that carries out its commands nor a real server.
 //!
-//! `cargo test --release --package quorum-model -- --nocapture` prints the number of states, and the run that shows
+//! `cargo test --release --package quorum-model -- --nocapture` prints the number of states, and a counterexample for
 //! each flaw.
 
 mod client;

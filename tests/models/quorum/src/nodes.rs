@@ -1,5 +1,5 @@
-//! While the configured nodes are changed, some clients have the old ones and others the new ones. That is safe if each
-//! majority of the old ones has a node in common with each majority of the new ones.
+//! Tests which changes to the list of nodes are safe while some clients still use the old list. A change is safe if
+//! every majority of the old nodes shares a node with every majority of the new nodes.
 
 use crate::{
     flaws::refute,
@@ -8,7 +8,7 @@ use crate::{
     scenario::{Fault::Silence, Scenario, Server},
 };
 
-/// Two clients, before the change and after it.
+/// Creates a scenario in which one client has the old list of nodes, and another has the new list.
 fn change(from: &[Server], to: &[Server]) -> Scenario {
     Scenario::of(vec![from.to_vec(), to.to_vec()])
 }
@@ -32,7 +32,7 @@ fn adding_two_nodes_in_one_step_is_unsafe() {
     refute(NO_OVERLAP, Scenario { faults: 1, ..change(&[0, 1, 2], &[0, 1, 2, 3, 4]) });
 }
 
-/// The majority of an even number has one node to spare.
+/// Each client needs three of its four nodes. There are only five nodes in all, so any two majorities share a node.
 #[test]
 fn replacing_one_of_four_nodes_in_one_step_is_safe() {
     prove(change(&[0, 1, 2, 3], &[1, 2, 3, 4]));

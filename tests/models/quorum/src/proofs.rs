@@ -1,4 +1,4 @@
-//! All claims hold in every run.
+//! Tests that all claims hold in every run of the protocol without flaws.
 
 use stateright::{Checker, Model};
 
@@ -7,7 +7,7 @@ use crate::scenario::{
     Scenario,
 };
 
-/// Panics if a run breaks a claim, or if a sight is not reached.
+/// Panics if any run violates a claim, or if one of the scenario's `reachability_checks` is never satisfied.
 pub fn prove(scenario: Scenario) {
     let checker = scenario.clone().checker().spawn_bfs().join();
     println!("{} states, up to {} steps deep: {scenario:?}", checker.unique_state_count(), checker.max_depth());

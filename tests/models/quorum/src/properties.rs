@@ -1,4 +1,4 @@
-//! What must hold in each scenario, and what must be seen in it.
+//! The properties that the checker verifies: claims that must hold in every run, and states that some run must reach.
 
 use stateright::Property;
 
@@ -25,8 +25,10 @@ pub const EVERYBODY_OK: &str = "without a fault, every client ends as Ok";
 pub const ALL_CONFIRMED: &str = "without a fault, all nodes are confirmed";
 
 impl Scenario {
-    /// The checker decides an `eventually` at the last states of the runs. That is exact here: once true, these two
-    /// stay true, and a run without end does nothing for ever but ping.
+    /// Returns the properties that must hold in every run.
+    ///
+    /// Stateright evaluates an `eventually` property only at the final states of runs. That is enough here, because
+    /// both such properties stay true once they are true, and an infinite run ends up doing nothing but pings.
     pub fn claims(&self) -> Vec<Claim> {
         let mut claims = vec![
             Claim::always(NO_OVERLAP, |_, state| {
@@ -56,7 +58,8 @@ impl Scenario {
         claims
     }
 
-    /// Returns what must be reachable. Otherwise, the claims could hold because nothing happens.
+    /// Returns the situations that some run must reach. Without these checks, the claims could hold just because
+    /// nothing happens.
     pub fn reachability_checks(&self) -> Vec<Claim> {
         let mut reachability_checks = vec![Claim::sometimes("all clients end as Ok, one after the other", all_ok)];
         if self.deadlines {
@@ -86,8 +89,8 @@ impl Scenario {
         reachability_checks
     }
 
-    /// Returns whether a client may find nodes busy although it holds its first one. Otherwise, all clients queue on
-    /// the same node, and the client that has it finds the others free.
+    /// Returns whether a client that holds its first node may find other nodes busy. If not, all clients queue on the
+    /// same node, and the client that gets that node finds the others free.
     fn is_contended(&self) -> bool {
         let first = self.clients[0][0];
         self.faults > 1 && self.required != Some(0) || self.clients.iter().any(|nodes| nodes[0] != first)
@@ -123,12 +126,12 @@ impl State {
         0..self.clients.len()
     }
 
-    /// Returns the clients whose sections overlapped with this one's.
+    /// Returns the clients whose sections overlapped with the section of `client`.
     fn others(&self, client: &Process) -> impl Iterator<Item = &Process> {
         self.clients.iter().enumerate().filter(|(other, _)| client.overlapped & 1 << other != 0).map(|(_, other)| other)
     }
 
-    /// A client waits for one node at a time.
+    /// Returns the owner of the lock that the client is waiting for. A client waits on at most one node at a time.
     fn waits_for(&self, client: Client) -> Option<Owner> {
         let waits = |link: &&Link| link.command == Pending::Command(Command::Wait);
         match self.clients[client].links.iter().find(waits)?.session {
@@ -154,7 +157,7 @@ fn is_ok(client: &Process) -> bool {
     client.stage == Stage::Ended(End::Ok)
 }
 
-/// Said once more, so that a mistake in the crate's own rules is found, too.
+/// Reimplements `Rules::is_enough`, so that the checker also finds a mistake in the crate's own rule.
 fn is_enough(scenario: &Scenario, client: &Process) -> bool {
     let has_required = scenario.required.is_none_or(|node| client.confirmed.contains(node));
     2 * client.confirmed.len() > client.links.len() && has_required
@@ -208,7 +211,7 @@ fn is_in_deadlock(state: &State, client: Client) -> bool {
     false
 }
 
-/// Releases some of what it holds, before it has worked.
+/// Returns whether the client is releasing some, but not all, of its nodes before its section has begun.
 fn backs_off(client: &Process) -> bool {
     let releases = client.links.iter().any(|link| link.command == Pending::Command(Command::Release));
     client.stage == Stage::Acquiring && releases && !(client.protocol.held() - client.protocol.pending()).is_empty()
@@ -219,7 +222,7 @@ fn waits_holding(client: &Process) -> bool {
         && !client.protocol.held().is_empty()
 }
 
-/// Releases the first member, and has not heard yet of another one.
+/// Returns whether the client is releasing its lowest node while another node's response is still pending.
 fn has_skipped_responses(client: &Process) -> bool {
     let pending = client.protocol.pending();
     let releases_first = client.protocol.held().lowest().is_some_and(|first| pending.contains(first));

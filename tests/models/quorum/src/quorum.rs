@@ -1,6 +1,6 @@
-//! The crate's own files.
+//! Includes the files of the crate that this model checks.
 
-// What only the driver needs.
+// The included files have items that only the rest of the crate uses.
 #![allow(dead_code)]
 
 #[path = "../../../../src/quorum/membership.rs"]

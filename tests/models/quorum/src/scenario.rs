@@ -1,90 +1,92 @@
-//! What is checked: a few clients of one lock, their nodes, and what may happen to them.
+//! The parameters of a model check: the clients of one lock, their nodes, and the faults that may happen.
 
 use crate::quorum::protocol::Rules;
 
-/// The number of a client.
+/// The index of a client.
 pub type Client = usize;
 
-/// The number of a server, which is a node's name. The order of the numbers is that of the names.
+/// The index of a server, which also serves as a node's name. Nodes sort by this number as real nodes do by name.
 pub type Server = usize;
 
-/// A few clients. Each wants one section.
+/// A set of clients that each try to run one section, and the events that may happen to them.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The configured nodes of each client, in the order in which it asks them.
+    /// The configured nodes of each client, in the order in which that client acquires them.
     pub clients: Vec<Vec<Server>>,
-    /// The place of the node that must be held, among those of each client.
+    /// The index, in each client's list of nodes, of the node that every majority must include.
     pub required: Option<usize>,
-    /// How many times a client begins, at most.
+    /// The maximum number of attempts per client.
     pub attempts: u8,
-    /// How many faults there are, each of any kind of `kinds`, at any moment.
+    /// The maximum number of faults in a run. Each fault is one of `kinds`, and may happen at any moment.
     pub faults: u8,
     pub kinds: &'static [Fault],
-    /// How many times clients try to acquire a node while they work, in all.
+    /// The maximum number of times, over all clients, that a client tries to acquire another node during its section.
     pub joins: u8,
-    /// Whether a wait may end in `Busy`, at any moment.
+    /// Whether a wait for the lock may time out, which can then happen at any moment.
     pub deadlines: bool,
-    /// Whether a client may continue without responses that it doesn't need, at any moment.
+    /// Whether a releasing client may stop waiting for responses that it doesn't need.
     pub skip_responses: bool,
     /// Whether a closure may leave a transaction open, which is rolled back before the first member is released.
     pub roll_back: bool,
-    /// Whether clients that are alike keep their numbers, so that a run can be read. Takes twice the states.
+    /// Whether to keep identical clients in their original order instead of sorting them. This makes a counterexample
+    /// readable, but doubles the number of states.
     pub keeps_client_order: bool,
     pub flaw: Option<Flaw>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
-    /// A server forgets all locks and sessions. It is unreachable until it restarts.
+    /// A server loses all locks and sessions, and is unreachable until it restarts.
     Crash,
-    /// A session is killed. Its client learns of it by the next command.
+    /// A session is killed. Its client finds out with its next command.
     Kill,
-    /// A client gives up a session that is alive, because a response doesn't come.
+    /// A response takes too long, so the client treats a live session as failed or silent.
     Silence,
-    /// A client dies. The servers notice later, one by one, or never.
+    /// A client dies. Each server notices this at some later time, or never.
     Death,
-    /// A node's name leads to another server from now on. The sessions stay where they are.
+    /// A node's name leads to a different server from now on. Existing sessions stay on the old server.
     Swap,
 }
 
-/// All but `Swap`, which has a proof of its own.
+/// All faults except `Swap`, which is checked in a separate test.
 pub const DEFAULT_FAULTS: &[Fault] = &[Fault::Crash, Fault::Kill, Fault::Silence, Fault::Death];
 
-/// A mistake in the rules, or in the driver that carries out the commands of the protocol. The claims must find it.
+/// A deliberate mistake in the rules, or in the code that carries out the protocol's commands. The checker must find a
+/// run in which the mistake violates a claim.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Flaw {
     HalfIsEnough,
     MajorityOfReachable,
-    /// A release is confirmed although the lock is another session's.
+    /// A release counts as confirmed although a different session holds the lock.
     ReleaseOfAnyLock,
-    /// A release that gets no response is taken for confirmed.
+    /// A release that gets no response counts as confirmed.
     NoResponseConfirmsRelease,
-    /// What was held when the work began decides the outcome.
+    /// A section returns `Ok` because it began with a majority, even if the releases are not confirmed.
     DecidedAtGrant,
-    /// A node that was out is not left out of the attempt, but comes last in it.
+    /// A node that failed to connect is tried again after the other nodes, instead of being excluded from the attempt.
     SkippedComesLast,
-    /// A node that is acquired while the client works counts at once.
+    /// A node that grants the lock during the section becomes a member without any confirmations.
     CandidateCountsAtOnce,
-    /// Responses to queries from before the grant prove it, too.
+    /// Queries that were sent before a candidate's grant count as confirmations for that candidate.
     OldResponsesProve,
-    /// The session's grant is taken for a response that the member's session holds the lock, even if that is another
-    /// session.
+    /// A grant on a node counts as a confirmation that the member on that node holds its lock, even if the grant went
+    /// to a different session.
     GrantConfirmsMember,
-    /// A member that could not be queried is taken for one that has responded.
+    /// A member that could not be queried counts as having confirmed its lock.
     UnqueriedMemberConfirms,
-    /// A session that takes the place of a member's while the others are released is released like it.
+    /// During the release, a new session replaces a member's dead session, and its release counts as that member's.
     JoinsAtTheEnd,
-    /// A node is whatever server its name leads to.
+    /// The client does not check that a node's name still leads to the same server.
     AnyServerIsTheNode,
 }
 
 impl Scenario {
-    /// Creates a scenario of clients with the same nodes. Nothing happens to them.
+    /// Creates a scenario without faults in which all clients have the same nodes.
     pub fn new(clients: usize, nodes: usize) -> Self {
         Self::of(vec![(0..nodes).collect(); clients])
     }
 
-    /// Creates a scenario of clients with nodes of their own.
+    /// Creates a scenario without faults from each client's list of nodes.
     pub fn of(clients: Vec<Vec<Server>>) -> Self {
         Self {
             clients,
@@ -110,7 +112,7 @@ impl Scenario {
         if self.has(Flaw::HalfIsEnough) { Rules { majority: rules.nodes / 2, ..rules } } else { rules }
     }
 
-    /// Returns whether it makes no difference which client is which.
+    /// Returns whether all clients have the same list of nodes, which makes them interchangeable.
     pub fn clients_are_alike(&self) -> bool {
         self.clients.iter().all(|nodes| *nodes == self.clients[0])
     }

@@ -1,4 +1,4 @@
-//! The section: from the grant to the release.
+//! The steps of a client from the start of its closure to the release of the lock.
 
 use crate::{
     client::{Pending, Session, Stage, Tick},
@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl State {
-    /// The closure begins. The nodes whose sessions were lost before are no members.
+    /// Starts the closure. A node that granted the lock does not become a member if its session has since been
+    /// detached.
     pub fn begin_section(&mut self, scenario: &Scenario, client: Client) {
         for other in 0..self.clients.len() {
             if self.clients[other].stage == Stage::Working {
@@ -32,7 +33,7 @@ impl State {
         }
     }
 
-    /// Another session tries to acquire a node that is no member.
+    /// Opens a new session on a node that is not a member, and sends it an `Acquire`.
     pub fn join(&mut self, client: Client, node: usize) {
         self.joins_left -= 1;
         let server = self.server_of(self.clients[client].links[node].name);
@@ -40,14 +41,14 @@ impl State {
         (link.session, link.command) = (Session::Alive(server), Pending::Command(Command::Acquire));
     }
 
-    /// The member counts no more, because it has not responded for a while. Its session is queried on.
+    /// Removes a member that has not responded for a while. The client keeps the session, and may ping it again.
     pub fn fall_silent(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
         process.links[node].command = Pending::Nothing;
         process.membership.iter_mut().for_each(|membership| membership.remove(node));
     }
 
-    /// A query has shown whether the session holds the lock.
+    /// Executes a ping, whose response will report that the session holds the lock.
     pub fn ping(&mut self, client: Client, node: usize) {
         let process = &mut self.clients[client];
         process.links[node].command = Pending::Holds(process.clock);
@@ -59,7 +60,8 @@ impl State {
         self.receive_confirmation(client, node, (!scenario.has(Flaw::OldResponsesProve)).then_some(sent));
     }
 
-    /// What the driver makes of a response that the lock is held. `None`: the query was sent just now.
+    /// Handles a response which confirms that the node's session holds the lock. `sent` is the time at which the query
+    /// was sent, and `None` means the current time.
     pub fn receive_confirmation(&mut self, client: Client, node: usize, sent: Option<Tick>) {
         let process = &mut self.clients[client];
         let Some(membership) = &mut process.membership else { return };
@@ -67,14 +69,14 @@ impl State {
         if membership.is_member_or_candidate(node) {
             membership.record_confirmation(node, &sent.unwrap_or(process.clock));
         } else {
-            // It was silent. That counts as if it had been acquired again.
+            // The node was removed for being silent. It becomes a candidate, as if it had just granted the lock.
             membership.add_candidate(node, process.clock);
             process.clock += 1;
         }
         process.has_joined |= membership.members().len() > before;
     }
 
-    /// What came of [`join`](Self::join).
+    /// Handles the response to the `Acquire` that [`join`](Self::join) sent.
     pub fn receive_join_response(&mut self, scenario: &Scenario, client: Client, node: usize, response: Response) {
         if response == Response::Done && scenario.has(Flaw::GrantConfirmsMember) {
             self.receive_confirmation(client, node, None);
@@ -94,7 +96,7 @@ impl State {
         }
     }
 
-    /// The closure is over. Sessions of nodes that are no members are given up.
+    /// Ends the closure, detaches the sessions on nodes that are not members, and starts the release.
     pub fn finish(&mut self, scenario: &Scenario, client: Client, to_roll_back: Option<usize>) {
         let members = self.clients[client].held();
         for node in self.clients[client].nodes() {
@@ -116,7 +118,7 @@ impl State {
         }
     }
 
-    /// Flawed: another session with the lock takes the place of a member's that was lost.
+    /// Implements `Flaw::JoinsAtTheEnd`: replaces a member's dead session with a new session that holds the lock.
     pub fn join_at_the_end(&mut self, client: Client, node: usize) {
         self.joins_left -= 1;
         let server = self.server_of(self.clients[client].links[node].name);

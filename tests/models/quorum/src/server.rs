@@ -1,4 +1,4 @@
-//! A server's side of the lock.
+//! The state of the lock on one server.
 
 use crate::scenario::Client;
 
@@ -7,17 +7,16 @@ pub const MAX_CLIENTS: usize = 3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Host {
     pub owner: Option<Owner>,
-    /// Whether it crashed, and has not restarted.
+    /// Whether the server has crashed and not yet restarted.
     pub is_down: bool,
-    /// How many commands may still acquire the lock for sessions that their clients have given up, by client.
+    /// For each client, the number of commands from its detached sessions that may still acquire the lock.
     pub late_acquires: [u8; MAX_CLIENTS],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Owner {
-    /// The session of a client.
     Session(Client),
-    /// A session that its client has given up. It is gone at any later moment, or never.
+    /// A session that its client has detached. It may end at any later moment, or never.
     Detached,
 }
 
@@ -44,7 +43,7 @@ impl Host {
         self.owner == Some(Owner::Session(client))
     }
 
-    /// The client gives up its session, which may still have the lock, or still be waiting for it.
+    /// Detaches the client's session, which may still hold the lock or acquire it later.
     pub fn detach(&mut self, client: Client, may_still_acquire: bool) {
         if self.is_owned_by(client) {
             self.owner = Some(Owner::Detached);

@@ -1,4 +1,4 @@
-//! A moment of a run: the servers, the clients, and what the claims need to remember.
+//! The state of the whole model: the servers, the clients, and the history that the claims need.
 
 use crate::{
     client::{Link, Pending, Process, Session, Stage},
@@ -8,7 +8,8 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// The servers that the names of the nodes have led to from the beginning, and one for the name that is swapped.
+    /// The nodes' original servers. If the scenario allows `Fault::Swap`, an extra server at the end is the
+    /// replacement.
     pub hosts: Vec<Host>,
     pub clients: Vec<Process>,
     pub faults_left: u8,
@@ -45,7 +46,7 @@ impl State {
         self.clients.iter().all(Process::is_settled)
     }
 
-    /// Makes states equal whose difference doesn't matter.
+    /// Erases differences that can't affect the result, so that the checker has fewer states to explore.
     pub fn normalise(&mut self, scenario: &Scenario) {
         let may_join = |client: &Process| self.joins_left > 0 && client.stage != Stage::Releasing;
         if !self.clients.iter().any(|client| !client.is_settled() && (client.may_connect() || may_join(client))) {
@@ -67,7 +68,8 @@ impl State {
         }
     }
 
-    /// Clients that are alike are in an order that depends on what they do.
+    /// Sorts interchangeable clients by their state, so that states which differ only in the clients' order become
+    /// equal.
     fn sort_clients(&mut self) {
         if (1..self.clients.len()).all(|client| self.key(client - 1) <= self.key(client)) {
             return;
@@ -89,7 +91,8 @@ impl State {
         }
     }
 
-    /// Clients that differ have different keys, nearly always. If not, they stay as they are.
+    /// Returns the client's sort key. In rare cases, clients in different states have the same key, and keep their
+    /// order.
     fn key(&self, client: Client) -> (Stage, u8, u64) {
         let process = &self.clients[client];
         let held = process.held();

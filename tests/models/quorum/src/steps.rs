@@ -1,4 +1,4 @@
-//! The commands of the protocol, and what comes of them.
+//! Carries out the protocol's steps and commands, and feeds the responses back to the protocol.
 
 use crate::{
     client::{End, Pending, Session, Stage},
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl State {
-    /// Begins an attempt, with sessions of its own.
+    /// Begins an attempt, which opens new sessions.
     pub fn start(&mut self, scenario: &Scenario, client: Client) {
         let process = &mut self.clients[client];
         process.attempts_left -= 1;
@@ -20,7 +20,7 @@ impl State {
         self.run_step(scenario, client, step);
     }
 
-    /// The server executes a command, and its response is on its way.
+    /// Executes a command on the server, and leaves the response pending.
     pub fn execute(&mut self, scenario: &Scenario, client: Client, node: usize, command: Command) {
         let link = self.clients[client].links[node];
         if command == Command::Connect {
@@ -37,7 +37,8 @@ impl State {
                     _ => Response::Busy,
                 }
             }
-            // Only if the flaw is there: by the next session, which finds the lock of another one.
+            // This is reachable only with `Flaw::ReleaseOfAnyLock`, where another session's lock passes for the
+            // client's.
             Session::None | Session::Dead => Response::Done,
         };
         self.clients[client].links[node].command = Pending::Response(response);
@@ -62,7 +63,7 @@ impl State {
         }
     }
 
-    /// The client gets no response, or an error, or finds the session dead. It gives up the session.
+    /// Detaches the client's session on the node, as the client does after a timeout, an error, or the session's death.
     pub fn fail_node(&mut self, scenario: &Scenario, client: Client, node: usize) {
         let command = self.clients[client].links[node].command;
         self.detach(client, node);
@@ -73,7 +74,7 @@ impl State {
                 process.put_last(node, scenario.rules(client));
             }
             (Stage::Working, _) => process.membership.iter_mut().for_each(|members| members.remove(node)),
-            // The protocol learns of it if it asks the node once more.
+            // No command is pending, so the protocol learns of the failure only if it sends the node another command.
             (_, Pending::Nothing) => {}
             (Stage::Releasing, _) if scenario.has(Flaw::NoResponseConfirmsRelease) => {
                 self.receive(scenario, client, node, Response::Done);
@@ -100,7 +101,7 @@ impl State {
         }
     }
 
-    /// The sessions whose responses a section in a hurry has not awaited are given up.
+    /// Detaches the sessions whose responses the client skipped during the release.
     fn detach_pending(&mut self, client: Client) {
         for node in self.clients[client].nodes() {
             if self.clients[client].links[node].command != Pending::Nothing {
@@ -109,7 +110,8 @@ impl State {
         }
     }
 
-    /// Forgets what no longer matters. A lock that should not be there any more stays, for the claims.
+    /// Ends the attempt, and clears the state that no longer matters. Locks on the servers are left as they are, so
+    /// that the claims can detect a leaked lock.
     pub fn end(&mut self, scenario: &Scenario, client: Client, stage: Stage) {
         let process = &mut self.clients[client];
         (process.stage, process.membership, process.clock) = (stage, None, 0);
