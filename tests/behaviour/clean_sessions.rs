@@ -281,8 +281,8 @@ fn sections_and_hand_offs_work_on_clean_sessions() {
     assert_free(&name);
 }
 
-/// Returns whether a transaction on `conn` sees a row that another session commits meanwhile. That distinguishes `READ
-/// COMMITTED` from `REPEATABLE READ`.
+/// Returns whether a transaction on `conn` sees a row that another session commits meanwhile. It does at the level
+/// `READ COMMITTED`, but not at `REPEATABLE READ`.
 fn sees_concurrent_commits(conn: &mut DbConnection, table: &str) -> bool {
     conn.transaction(|conn| {
         let before = rows(conn, table);

@@ -21,8 +21,8 @@ fn a_transaction_is_committed_if_and_only_if_the_result_is_ok_or_lost() {
             });
             refusal.finish(&mut conn);
             assert_free_soon(&name);
-            // If a transaction was left open, the connection's next user would commit it. Do the same, so that its row
-            // shows up.
+            // If a transaction was left open, the connection's next user would commit it. Commit here as well, so
+            // that the count below includes any row of such a transaction.
             let _ = conn.batch_execute("COMMIT");
             let rows = number(&mut observer, &format!("SELECT COUNT(*) AS number FROM written WHERE name = '{name}'"));
             assert_eq!(rows == Some(1), matches!(result, Ok(()) | Err(NamedLockError::Lost { .. })), "{result:?}");

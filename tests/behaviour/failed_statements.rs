@@ -1,7 +1,8 @@
 //! Tests that a section can execute a cached statement that has failed earlier.
 //!
-//! The crate clears the statement cache for this purpose, because the client library may otherwise hang or repeat the
-//! old error. That must cost extra round trips only if a statement has really failed.
+//! The crate clears the statement cache after a failure, because the client library may otherwise hang or repeat the
+//! old error. Clearing takes extra round trips, so an error without a failed statement must not cause it. The exception
+//! is a connection with the application's own `Instrumentation` hook, on which every error clears the cache.
 
 use std::{
     cell::Cell,
@@ -182,8 +183,8 @@ fn assert_only_the_duplicate_is_refused(insert: fn(&mut DbConnection, i32) -> Qu
     });
 }
 
-/// If the failed statement stayed in the cache, libmysqlclient would repeat its error for each later id. `tests/run
-/// --bundled` tests with that library.
+/// If the failed statement stayed in the cache, libmysqlclient would repeat its error for each later id. To test
+/// with that library, use `tests/run --bundled`.
 #[test]
 fn a_handled_duplicate_key_does_not_fail_later_inserts() {
     assert_only_the_duplicate_is_refused(|conn, id| {
@@ -292,11 +293,11 @@ fn an_error_without_a_failed_statement_costs_no_round_trip() {
         let fail = || assert_eq!(method(&lock, &pool, fail_without_sql_error), Err(NotFound));
         succeed();
         let (executed, prepared) = round_trips_on(&pool, succeed);
-        // Method 3 uses `prepared_transaction`. Its commit takes one round trip, but on failure it uses Diesel's
-        // `ROLLBACK`, which takes three.
+        // The method at index 3 uses `prepared_transaction`. Its commit takes one round trip, but on failure it uses
+        // Diesel's `ROLLBACK`, which takes three.
         let rollback = if index == 3 { 2 } else { 0 };
-        assert_eq!(round_trips_on(&pool, fail), (executed + rollback, prepared), "form {index}");
-        assert_eq!(round_trips_on(&pool, succeed), (executed, prepared), "form {index}");
+        assert_eq!(round_trips_on(&pool, fail), (executed + rollback, prepared), "method {index}");
+        assert_eq!(round_trips_on(&pool, succeed), (executed, prepared), "method {index}");
     }
 }
 

@@ -295,7 +295,7 @@ impl Instrumentation for PanicsOnStatement {
 }
 
 #[test]
-fn a_hook_panic_while_unwinding_drops_the_guard_does_not_abort() {
+fn a_hook_panic_in_a_guards_drop_during_unwinding_does_not_abort() {
     let name = fresh("guard_hook");
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         let mut guard = lock(&name).acquire(connect()).unwrap();

@@ -159,7 +159,7 @@ fn an_idle_limit_frees_the_lock_of_a_holder_partitioned_between_two_pings() {
             conn.keep_alive_while(IDLE_LIMIT / 25, |watch| {
                 thread::sleep(IDLE_LIMIT / 10);
                 cut_off();
-                wait_until("the bound to pass", || watch.silent_for() > IDLE_LIMIT);
+                wait_until("the idle limit to pass", || watch.silent_for() > IDLE_LIMIT);
             });
             Ok(())
         })
@@ -210,7 +210,7 @@ fn a_partitioned_waiter_is_granted_the_lock_and_holds_it_until_the_idle_limit() 
         let start = Instant::now();
         assert_eq!(release_lock(&mut elsewhere.conn, &name), Some(1));
         let granted = next.join();
-        // Close the network before any assertion. After a failed assertion, the scope would otherwise keep waiting for
+        // Close the proxy before any assertion. After a failed assertion, the scope would otherwise keep waiting for
         // the partitioned thread.
         network.close();
         let kept = granted.unwrap().unwrap() - start;
@@ -306,7 +306,7 @@ impl Instrumentation for PanicsOnSet {
     }
 }
 
-/// The limit is so long that it can't be what ends the session while a test waits for the crate to kill it.
+/// Returns a lock whose idle limit outlasts the test. If the session ends, the crate must therefore have killed it.
 fn limited_to_an_hour(name: &str) -> NamedLock {
     limited_to(NEVER, name)
 }

@@ -307,8 +307,8 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
                     || (!counts.has_success_and_failure() && start.elapsed() < PATIENCE)
                 {
                     // The query sleeps, because on MariaDB 10.5 `KILL QUERY` only interrupts statements that wait.
-                    // `SLEEP` is in the `WHERE` clause, because on MySQL 5.7 an interrupted `SLEEP` just returns 1
-                    // instead of failing.
+                    // On MySQL 5.7, an interrupted `SLEEP` just returns 1. The `WHERE` clause turns that into a missing
+                    // row, so that the query still fails.
                     let sleep =
                         diesel::dsl::sql::<diesel::sql_types::Bool>("SELECT 1 FROM DUAL WHERE SLEEP(0.0005) = 0");
                     counts.add(lock.run(conn, |conn| Ok(sleep.get_result::<bool>(conn).map(drop)?)));

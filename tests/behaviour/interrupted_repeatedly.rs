@@ -256,8 +256,8 @@ fn a_release_interrupted_after_taking_effect_returns_lost_and_keeps_the_session(
     assert_eq!((proxy.interrupted(), holder(name), id(&mut conn)), (1, None, own_id));
 }
 
-/// The proxy interrupts the query 30 times, but the crate makes only 20 attempts. docs/guarantees.md documents the
-/// result.
+/// The inner section queries whether the session already holds its lock. The crate makes only 20 attempts, and the
+/// proxy interrupts all of them. docs/guarantees.md documents the result.
 #[test]
 fn an_inner_section_that_runs_out_of_attempts_breaks_the_connection_and_loses_the_outer_lock() {
     const INTERRUPTS: u32 = 30;
@@ -329,7 +329,7 @@ fn a_transaction_left_open_is_reported_although_its_rollback_is_interrupted() {
 #[test]
 fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
     for sql in ["", "KILL "] {
-        for_each_interruption_count("killing the stray session", |interrupted, conn| {
+        for_each_interruption_count("killing the swapped-out session", |interrupted, conn| {
             let (swapped_out, mut spare) = (id(conn), interrupted.connect());
             let own_id = id(&mut spare);
             let outcome: Outcome<_> = interrupted.lock().run(conn, |conn| {
@@ -342,7 +342,7 @@ fn a_swapped_out_session_is_killed_although_the_kill_is_interrupted() {
                 interrupted.times
             );
             assert_eq!(id(conn), own_id);
-            wait_until("the stray session to be gone", || !is_alive(swapped_out));
+            wait_until("the swapped-out session to be gone", || !is_alive(swapped_out));
         });
     }
 }

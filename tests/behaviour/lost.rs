@@ -57,7 +57,7 @@ fn a_server_that_prepares_no_more_statements_can_still_kill_the_session() {
 }
 
 #[test]
-fn section_returns_the_closures_value_although_the_session_was_killed() {
+fn the_section_method_returns_the_closures_value_although_the_session_was_killed() {
     let (mut conn, name) = (connect(), fresh("killed_value"));
     let own_id = id(&mut conn);
     let section = NamedLock::new(&name).unwrap().section(&mut conn, |_| {

@@ -11,7 +11,7 @@ use proptest::{
 
 use testkit::world::*;
 
-/// Runs a property test. Unlike `proptest!`, this function takes a closure, so all cases can share connections.
+/// Runs `test` on `cases` values from `strategy`. The closure can capture connections, which all cases then share.
 fn for_all<S: Strategy>(cases: u32, strategy: S, test: impl Fn(S::Value) -> Result<(), TestCaseError>) {
     let config = Config { cases, failure_persistence: None, ..Config::default() };
     TestRunner::new(config).run(&strategy, test).unwrap_or_else(|failure| panic!("{failure}"));
@@ -214,7 +214,8 @@ const CHARACTER_SETS: [&str; 8] = [
 ];
 const LETTERS: [&str; 3] = ["käse", "ソ能表", "縗\\'"];
 
-/// Returns a lock on `name` alone, and a lock on `name` and a second name, which acquires both in one statement.
+/// Returns two locks. The first has only `name`. The second has another name as well, so it uses the statements that
+/// handle several names at once.
 fn locks_of(name: &str) -> [NamedLock; 2] {
     [NamedLock::new(name), NamedLock::all_of([name, &fresh("with")])].map(|lock| lock.unwrap().timeout(SOON))
 }

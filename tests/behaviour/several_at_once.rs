@@ -170,7 +170,7 @@ fn a_re_entrant_section_acquires_and_releases_only_the_missing_locks() {
 }
 
 #[test]
-fn lost_names_the_lock_that_the_closure_released() {
+fn the_lost_error_names_the_lock_that_the_closure_released() {
     for lost in POSITIONS {
         let (mut conn, names) = (connect(), names(12));
         let own_id = id(&mut conn);

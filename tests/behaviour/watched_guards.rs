@@ -89,7 +89,7 @@ fn an_unwatched_guard_loses_its_lock_at_the_wait_timeout_and_reports_it() {
 }
 
 #[test]
-fn a_killed_session_is_reported_by_lost_is_lost_and_on_loss() {
+fn a_killed_session_counts_as_lost_wakes_waiting_threads_and_runs_the_callback() {
     let name = fresh("watched_killed");
     let watched = watched(&name);
     let (calls, called) = mpsc::channel();
