@@ -18,13 +18,13 @@ use diesel::{
 
 use crate::{
     history::Outcome,
-    locking::{Conn, Locking, Order, Verdict, Work, WorkError, of_work},
+    locking::{Conn, LockRequest, Locking, SectionResult, Work, WorkError, outcome_of_work_error},
     semaphore,
     subject::Subject,
 };
 
 /// On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait: so one that is to be interrupted waits.
-const PAUSE: &str = ", SLEEP(0.0005)";
+const SLEEP_COLUMN: &str = ", SLEEP(0.0005)";
 
 #[derive(QueryableByName)]
 struct Response {
@@ -32,16 +32,16 @@ struct Response {
     response: Option<i64>,
 }
 
-pub fn section(locking: Locking, conn: &mut Conn, order: &Order, work: &mut Work<'_>) -> Verdict {
-    if depth(conn) > 0 {
-        return Verdict { outcome: Outcome::OpenTransaction, alone: false };
+pub fn section(locking: Locking, conn: &mut Conn, request: &LockRequest, work: &mut Work<'_>) -> SectionResult {
+    if transaction_depth(conn) > 0 {
+        return SectionResult { outcome: Outcome::OpenTransaction, alone: false };
     }
-    let names = match acquire(locking, conn, order) {
+    let names = match acquire(locking, conn, request) {
         Ok(names) => names,
-        Err(outcome) => return Verdict { outcome, alone: false },
+        Err(outcome) => return SectionResult { outcome, alone: false },
     };
     let mut held = None;
-    let value = catch_unwind(AssertUnwindSafe(|| match (order.transaction, locking) {
+    let value = catch_unwind(AssertUnwindSafe(|| match (request.transaction, locking) {
         (false, _) => work(conn),
         (true, Locking::ReleasedBeforeCommit) => conn.transaction(|conn| {
             let value = work(conn);
@@ -55,24 +55,24 @@ pub fn section(locking: Locking, conn: &mut Conn, order: &Order, work: &mut Work
     let left_open = roll_back(conn);
     let held = held.unwrap_or_else(|| locking == Locking::ReleaseSkipped || release(locking, conn, &names));
     match value.unwrap_or_else(|panic| resume_unwind(panic)) {
-        Ok(()) if left_open => Verdict { outcome: Outcome::LeftOpen, alone: false },
-        value => told(value, held),
+        Ok(()) if left_open => SectionResult { outcome: Outcome::LeftOpen, alone: false },
+        value => section_result(value, held),
     }
 }
 
-fn told(value: Result<(), WorkError>, held: bool) -> Verdict {
+fn section_result(value: Result<(), WorkError>, held: bool) -> SectionResult {
     match value {
-        Ok(()) if held => Verdict { outcome: Outcome::Ok, alone: true },
-        Ok(()) => Verdict { outcome: Outcome::Lost, alone: false },
-        Err(error) => Verdict { outcome: of_work(&error), alone: held },
+        Ok(()) if held => SectionResult { outcome: Outcome::Ok, alone: true },
+        Ok(()) => SectionResult { outcome: Outcome::Lost, alone: false },
+        Err(error) => SectionResult { outcome: outcome_of_work_error(&error), alone: held },
     }
 }
 
 /// What is held then.
-fn acquire(locking: Locking, conn: &mut Conn, order: &Order) -> Result<Vec<String>, Outcome> {
-    let timeout = order.timeout.unwrap_or(Duration::from_secs(60));
-    let Subject::Locks(names) = &order.subject else {
-        return semaphore::acquire(locking, conn, &order.subject, timeout);
+fn acquire(locking: Locking, conn: &mut Conn, request: &LockRequest) -> Result<Vec<String>, Outcome> {
+    let timeout = request.timeout.unwrap_or(Duration::from_secs(60));
+    let Subject::Locks(names) = &request.subject else {
+        return semaphore::acquire(locking, conn, &request.subject, timeout);
     };
     let mut names: Vec<_> = names.iter().map(ToString::to_string).collect();
     names.sort_unstable();
@@ -97,7 +97,7 @@ pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
     let response = request_lock(locking, conn, name, timeout);
     let is_held = matches!(response, Ok(Some(1))) || locking == Locking::ResponsesIgnored;
     // An error says nothing of whether it is.
-    if !is_held && !matches!(response, Ok(Some(0))) && locking != Locking::ErrorsTakenForNotHeld {
+    if !is_held && !matches!(response, Ok(Some(0))) && locking != Locking::NoReleaseAfterError {
         release(locking, conn, &[name]);
     }
     is_held
@@ -107,11 +107,11 @@ pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
 /// `/*M! */`.
 fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
     let millis = timeout.as_micros().div_ceil(1_000);
-    let (seconds, longer) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });
-    let pause = if locking == Locking::ErrorsTakenForNotHeld { PAUSE } else { "" };
+    let (seconds, whole_seconds) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });
+    let pause = if locking == Locking::NoReleaseAfterError { SLEEP_COLUMN } else { "" };
     // No time limit is what a limit of 0 means.
     let query = format!(
-        "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {longer}) AS response{pause}"
+        "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {whole_seconds}) AS response{pause}"
     );
     Ok(sql_query(query).bind::<Text, _>(name).get_result::<Response>(conn)?.response)
 }
@@ -120,7 +120,7 @@ fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
 pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> bool {
     let mut held = true;
     for name in names.iter().rev() {
-        let pause = if locking == Locking::KilledWhenInterrupted { PAUSE } else { "" };
+        let pause = if locking == Locking::KilledWhenInterrupted { SLEEP_COLUMN } else { "" };
         let query = sql_query(format!("SELECT RELEASE_LOCK(?) AS response{pause}")).bind::<Text, _>(name.as_ref());
         let response = query.get_result::<Response>(conn).map(|row| row.response);
         if response.is_err() && locking == Locking::KilledWhenInterrupted {
@@ -131,14 +131,14 @@ pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> 
     held
 }
 
-fn depth(conn: &mut Conn) -> u32 {
+fn transaction_depth(conn: &mut Conn) -> u32 {
     let status = AnsiTransactionManager::transaction_manager_status_mut(&mut **conn);
     status.transaction_depth().ok().flatten().map_or(0, Into::into)
 }
 
 /// Whether there was something to roll back.
 fn roll_back(conn: &mut Conn) -> bool {
-    let left_open = depth(conn) > 0;
-    while depth(conn) > 0 && AnsiTransactionManager::rollback_transaction(&mut **conn).is_ok() {}
+    let left_open = transaction_depth(conn) > 0;
+    while transaction_depth(conn) > 0 && AnsiTransactionManager::rollback_transaction(&mut **conn).is_ok() {}
     left_open
 }

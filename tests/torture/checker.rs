@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::{
-    healthy,
+    healthy_sessions,
     history::{Event, History, Outcome, Report, Write},
     subject::capacity,
     tables::LEADER,
@@ -23,53 +23,53 @@ use crate::{
 
 /// A waiter that the server, stopped for a while now and then and on a busy machine, has let wait for so much longer
 /// was not woken.
-const BOUND: Duration = Duration::from_secs(60);
+const MAX_OVERRUN: Duration = Duration::from_secs(60);
 
 /// The meaning of "for ever" here, since every holder is quick.
-const FOREVER: Duration = Duration::from_secs(120);
+const MAX_UNLIMITED_WAIT: Duration = Duration::from_secs(120);
 
 pub fn check(history: &History) -> Vec<Violation> {
-    let told: HashMap<u64, &Report> = history.reports.iter().map(|report| (report.section.0, report)).collect();
-    let mut violations = history.found.clone();
-    violations.extend(overlaps(&history.events, &told));
+    let reports: HashMap<u64, &Report> = history.reports.iter().map(|report| (report.section.0, report)).collect();
+    let mut violations = history.runtime_violations.clone();
+    violations.extend(overlaps(&history.events, &reports));
     violations.extend(lost_updates(history));
     violations.extend(missing_updates(history));
-    violations.extend(history.reports.iter().filter_map(|report| misled(report, history)));
+    violations.extend(history.reports.iter().filter_map(|report| check_report(report, history)));
     violations.extend(dead_connections(history));
-    violations.extend(healthy::killed(history));
+    violations.extend(healthy_sessions::find_killed(history));
     violations
 }
 
 /// From a section's first to its last event under one lock.
-struct Stay<'h> {
+struct Span<'h> {
     first: &'h Event,
     last: &'h Event,
 }
 
-fn stays(events: &[Event]) -> BTreeMap<&str, Vec<Stay<'_>>> {
-    let mut places = HashMap::new();
-    let mut stays: BTreeMap<&str, Vec<Stay<'_>>> = BTreeMap::new();
+fn spans_by_lock(events: &[Event]) -> BTreeMap<&str, Vec<Span<'_>>> {
+    let mut indexes = HashMap::new();
+    let mut spans: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     for event in events {
-        let stays = stays.entry(&event.name).or_default();
-        let place = *places.entry((&event.name, event.section)).or_insert_with(|| {
-            stays.push(Stay { first: event, last: event });
-            stays.len() - 1
+        let spans = spans.entry(&event.name).or_default();
+        let index = *indexes.entry((&event.name, event.section)).or_insert_with(|| {
+            spans.push(Span { first: event, last: event });
+            spans.len() - 1
         });
-        stays[place].last = event;
+        spans[index].last = event;
     }
-    stays
+    spans
 }
 
-fn overlaps(events: &[Event], told: &HashMap<u64, &Report>) -> Vec<Violation> {
+fn overlaps(events: &[Event], reports: &HashMap<u64, &Report>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for (name, stays) in stays(events) {
-        let mut inside: Vec<&Stay<'_>> = Vec::new();
-        let is_alone = |stay: &&Stay<'_>| told.get(&stay.first.section).is_some_and(|report| report.alone);
-        for stay in stays.iter().filter(|stay| name != LEADER || is_alone(stay)) {
-            inside.retain(|other| other.last.id > stay.first.id);
-            inside.push(stay);
-            if weight(&inside) > capacity(name) {
-                violations.push(overlap(name, &inside, told));
+    for (name, spans) in spans_by_lock(events) {
+        let mut running: Vec<&Span<'_>> = Vec::new();
+        let is_alone = |span: &&Span<'_>| reports.get(&span.first.section).is_some_and(|report| report.alone);
+        for span in spans.iter().filter(|span| name != LEADER || is_alone(span)) {
+            running.retain(|other| other.last.id > span.first.id);
+            running.push(span);
+            if weight(&running) > capacity(name) {
+                violations.push(overlap(name, &running, reports));
             }
         }
     }
@@ -77,31 +77,31 @@ fn overlaps(events: &[Event], told: &HashMap<u64, &Report>) -> Vec<Violation> {
 }
 
 /// On the same session one section is inside of the other, and holds nothing more.
-fn weight(stays: &[&Stay<'_>]) -> u32 {
+fn weight(spans: &[&Span<'_>]) -> u32 {
     let mut sessions: HashMap<u64, u32> = HashMap::new();
-    for Stay { first, .. } in stays {
+    for Span { first, .. } in spans {
         let weight = sessions.entry(first.connection).or_default();
         *weight = first.weight.max(*weight);
     }
     sessions.into_values().sum()
 }
 
-fn overlap(name: &str, stays: &[&Stay<'_>], told: &HashMap<u64, &Report>) -> Violation {
-    let report = |stay: &&&Stay<'_>| told.get(&stay.first.section).filter(|report| report.alone);
-    let alone: Vec<_> = stays.iter().filter(|stay| report(stay).is_some()).copied().collect();
-    let is_one_false = !alone.is_empty() && weight(&alone) <= capacity(name);
-    let kind = if is_one_false { Kind::FalseOk } else { Kind::Overlap };
+fn overlap(name: &str, spans: &[&Span<'_>], reports: &HashMap<u64, &Report>) -> Violation {
+    let report = |span: &&&Span<'_>| reports.get(&span.first.section).filter(|report| report.alone);
+    let alone: Vec<_> = spans.iter().filter(|span| report(span).is_some()).copied().collect();
+    let is_false_ok = !alone.is_empty() && weight(&alone) <= capacity(name);
+    let kind = if is_false_ok { Kind::FalseOk } else { Kind::Overlap };
     let what = format!(
         "{} sections over `{name}` at once, too many by {}; {} of them told that there were none",
-        stays.len(),
-        weight(stays) - capacity(name),
+        spans.len(),
+        weight(spans) - capacity(name),
         alone.len()
     );
-    let mut rows: Vec<_> = stays.iter().flat_map(|stay| [stay.first, stay.last]).collect();
+    let mut rows: Vec<_> = spans.iter().flat_map(|span| [span.first, span.last]).collect();
     rows.sort_by_key(|event| event.id);
     rows.dedup_by_key(|event| event.id);
     let violation = rows.into_iter().fold(Violation::new(kind, what), Violation::with);
-    stays.iter().filter_map(|stay| told.get(&stay.first.section)).fold(violation, Violation::with)
+    spans.iter().filter_map(|span| reports.get(&span.first.section)).fold(violation, Violation::with)
 }
 
 /// Every write must be one more than what it found; and the last one must be the counter's value.
@@ -138,7 +138,8 @@ fn missing_updates(history: &History) -> Vec<Violation> {
     let count = |section: u64| written.get(&section).copied().unwrap_or(0);
     // An inner section is rolled back with the transaction of its outer one, which has the previous number and is
     // judged by itself.
-    let is_rolled_back = |report: &Report| report.within && count(report.section.0) + count(report.section.0 - 1) == 0;
+    let is_rolled_back =
+        |report: &Report| report.nested_in_same_lock && count(report.section.0) + count(report.section.0 - 1) == 0;
     let missing = |report: &&Report| {
         report.outcome == Outcome::Ok && count(report.section.0) != report.updates && !is_rolled_back(report)
     };
@@ -147,16 +148,20 @@ fn missing_updates(history: &History) -> Vec<Violation> {
 }
 
 /// A caller that was let wait too long, or was told what can't be.
-fn misled(report: &Report, history: &History) -> Option<Violation> {
-    let Report { connection, timeout, waited, outcome, within, .. } = *report;
-    let unharmed = connection.is_some_and(|id| !history.interrupted.contains(&id));
-    let alive = connection.is_some_and(|id| !history.ended.contains(&id) && !healthy::was_killed_at_grant(history, id));
+fn check_report(report: &Report, history: &History) -> Option<Violation> {
+    let Report { connection, timeout, waited, outcome, nested_in_same_lock, .. } = *report;
+    let had_no_fault = connection.is_some_and(|id| !history.interrupted.contains(&id));
+    let alive = connection.is_some_and(|id| {
+        !history.killed_by_injector.contains(&id) && !healthy_sessions::was_killed_at_grant(history, id)
+    });
     let (kind, what) = match outcome {
-        _ if waited > timeout.map_or(FOREVER, |timeout| timeout + BOUND) => (Kind::NeverWoken, "it waited too long"),
+        _ if waited > timeout.map_or(MAX_UNLIMITED_WAIT, |timeout| timeout + MAX_OVERRUN) => {
+            (Kind::NeverWoken, "it waited too long")
+        }
         Outcome::Timeout if timeout.is_none_or(|timeout| waited < timeout) => (Kind::TooEarly, "it gave up early"),
-        Outcome::AlreadyHeld if !within => (Kind::Leak, "its session held the lock before"),
+        Outcome::AlreadyHeld if !nested_in_same_lock => (Kind::Leak, "its session held the lock before"),
         Outcome::Swapped | Outcome::Refused => (Kind::Impossible, "nothing here can lead to this"),
-        Outcome::WorkBroke | Outcome::Lost | Outcome::Interrupted | Outcome::Broken if unharmed => {
+        Outcome::WorkBroke | Outcome::Lost | Outcome::Interrupted | Outcome::Broken if had_no_fault => {
             (Kind::Unprovoked, "nobody has harmed its session")
         }
         Outcome::Lost | Outcome::Broken if alive => {

@@ -7,7 +7,7 @@ use libtest_mimic::{Failed, Trial};
 use crate::{
     checker::check,
     held_locks::{self, HeldLocks},
-    history::{Event, Gone, History, Killed, Outcome, Report, SectionId, Write},
+    history::{Event, Gone, History, Outcome, Report, SectionId, SelfKill, Write},
     subject::{PERMITS, SHARED, capacity},
     tables::LEADER,
     violation::Kind,
@@ -18,106 +18,138 @@ const SECOND: u64 = 2;
 const THIRD: u64 = 3;
 
 /// What a section with one permit holds.
-const ONE: [&str; 1] = ["torture:two:permit"];
+const ONE_PERMIT: [&str; 1] = ["torture:two:permit"];
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, history: History, expected: &[Kind]| {
         let expected = expected.to_vec();
-        Trial::test(format!("checker_on_{name}"), move || expect(&history, &expected))
+        Trial::test(format!("checker_{name}"), move || expect(&history, &expected))
     };
     let timeout = Report { outcome: Outcome::Timeout, alone: false, ..report(FIRST) };
-    let patient = Report { waited: Duration::from_secs(120), ..report(FIRST) };
+    let late = Report { waited: Duration::from_secs(120), ..report(FIRST) };
     let lost = Report { outcome: Outcome::Lost, alone: false, ..report(FIRST) };
     let interrupted = Report { outcome: Outcome::Interrupted, alone: false, ..report(FIRST) };
     let held = Report { outcome: Outcome::AlreadyHeld, alone: false, ..report(FIRST) };
     vec![
-        trial("two_in_turn", with_events(&[FIRST, FIRST, SECOND, SECOND], &[FIRST, SECOND]), &[]),
-        trial("two_at_once", with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND]), &[Kind::Overlap]),
-        trial("one_told_ok_amid_another", with_events(&[FIRST, SECOND, FIRST], &[SECOND]), &[Kind::FalseOk]),
-        trial("one_inside_of_two_killed_ones", with_events(&[FIRST, SECOND, FIRST], &[]), &[Kind::Overlap]),
+        trial("accepts_two_consecutive_sections", with_events(&[FIRST, FIRST, SECOND, SECOND], &[FIRST, SECOND]), &[]),
         trial(
-            "two_leaders_at_once",
-            led(with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
+            "rejects_two_overlapping_sections",
+            with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND]),
             &[Kind::Overlap],
         ),
         trial(
-            "a_leader_that_writes_on_after_its_loss",
-            led(with_events(&[FIRST, SECOND, FIRST, SECOND], &[SECOND])),
-            &[],
-        ),
-        trial(
-            "as_many_as_there_are_permits",
-            permits(with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
-            &[],
-        ),
-        trial(
-            "one_holder_too_many",
-            permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[FIRST, SECOND, THIRD])),
-            &[Kind::Overlap],
-        ),
-        trial(
-            "one_told_ok_amid_too_many",
-            permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[SECOND])),
+            "rejects_ok_from_a_section_that_overlaps_an_unreported_one",
+            with_events(&[FIRST, SECOND, FIRST], &[SECOND]),
             &[Kind::FalseOk],
         ),
         trial(
-            "one_with_two_permits_beside_another",
-            weighing(2, FIRST, permits(with_events(&[FIRST, SECOND, FIRST], &[FIRST, SECOND]))),
+            "rejects_an_overlap_of_two_unreported_sections",
+            with_events(&[FIRST, SECOND, FIRST], &[]),
             &[Kind::Overlap],
         ),
         trial(
-            "a_permit_inside_of_a_permit",
-            on_one_session(permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[]))),
-            &[],
-        ),
-        trial(
-            "shared_ones_at_once",
-            shared(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[FIRST, SECOND, THIRD])),
-            &[],
-        ),
-        trial(
-            "an_exclusive_one_beside_a_shared_one",
-            exclusive(FIRST, with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
+            "rejects_two_overlapping_leaders",
+            on_leader_lock(with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
             &[Kind::Overlap],
         ),
         trial(
-            "an_exclusive_one_told_ok_amid_a_shared_one",
-            exclusive(SECOND, with_events(&[FIRST, SECOND, SECOND, FIRST], &[SECOND])),
+            "accepts_an_overlap_with_a_leader_that_did_not_return_ok",
+            on_leader_lock(with_events(&[FIRST, SECOND, FIRST, SECOND], &[SECOND])),
+            &[],
+        ),
+        trial(
+            "accepts_as_many_holders_as_permits",
+            on_two_permits(with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
+            &[],
+        ),
+        trial(
+            "rejects_more_holders_than_permits",
+            on_two_permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[FIRST, SECOND, THIRD])),
+            &[Kind::Overlap],
+        ),
+        trial(
+            "rejects_ok_from_one_of_too_many_permit_holders",
+            on_two_permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[SECOND])),
             &[Kind::FalseOk],
         ),
-        trial("a_leaked_turnstile", came_with("torture:two:permit#wait,", &[]), &[Kind::Leak]),
-        trial("a_leaked_slot", came_with("torture:two:permit#2,", &[]), &[Kind::Leak]),
         trial(
-            "a_slot_beside_the_turnstile",
-            came_with("torture:two:permit#wait,torture:two:permit#1,", &ONE),
+            "rejects_a_second_holder_while_one_section_has_all_permits",
+            with_weight(2, FIRST, on_two_permits(with_events(&[FIRST, SECOND, FIRST], &[FIRST, SECOND]))),
+            &[Kind::Overlap],
+        ),
+        trial(
+            "accepts_more_sections_than_permits_on_one_session",
+            on_one_session(on_two_permits(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[]))),
+            &[],
+        ),
+        trial(
+            "accepts_overlapping_shared_sections",
+            on_shared_lock(with_events(&[FIRST, SECOND, THIRD, FIRST, SECOND, THIRD], &[FIRST, SECOND, THIRD])),
+            &[],
+        ),
+        trial(
+            "rejects_an_exclusive_section_that_overlaps_a_shared_one",
+            with_exclusive(FIRST, with_events(&[FIRST, SECOND, FIRST, SECOND], &[FIRST, SECOND])),
+            &[Kind::Overlap],
+        ),
+        trial(
+            "rejects_ok_from_an_exclusive_section_during_an_unreported_shared_one",
+            with_exclusive(SECOND, with_events(&[FIRST, SECOND, SECOND, FIRST], &[SECOND])),
+            &[Kind::FalseOk],
+        ),
+        trial("rejects_a_leaked_turnstile", with_held_locks("torture:two:permit#wait,", &[]), &[Kind::Leak]),
+        trial("rejects_a_leaked_slot", with_held_locks("torture:two:permit#2,", &[]), &[Kind::Leak]),
+        trial(
+            "rejects_a_permit_holder_that_still_holds_the_turnstile",
+            with_held_locks("torture:two:permit#wait,torture:two:permit#1,", &ONE_PERMIT),
             &[Kind::Leak],
         ),
-        trial("a_slot_too_many", came_with("torture:two:permit#1,torture:two:permit#2,", &ONE), &[Kind::Leak]),
-        trial("any_slot", came_with("torture:two:permit#2,", &ONE), &[]),
-        trial("a_missing_update", told(report(FIRST)), &[Kind::LostUpdate]),
-        trial("a_timeout_before_its_time", told(timeout), &[Kind::TooEarly]),
-        trial("a_waiter_that_was_not_woken", written(told(patient)), &[Kind::NeverWoken]),
-        trial("a_lock_lost_for_no_reason", told(lost.clone()), &[Kind::Unprovoked]),
-        trial("a_lock_lost_by_a_killed_session", ended(told(lost.clone())), &[]),
         trial(
-            "a_lock_lost_by_kill_query",
-            History { interrupted: [FIRST].into(), ..told(lost.clone()) },
+            "rejects_two_slots_for_one_permit",
+            with_held_locks("torture:two:permit#1,torture:two:permit#2,", &ONE_PERMIT),
+            &[Kind::Leak],
+        ),
+        trial("accepts_any_slot_for_a_permit", with_held_locks("torture:two:permit#2,", &ONE_PERMIT), &[]),
+        trial("rejects_ok_from_a_section_whose_update_is_missing", with_report(report(FIRST)), &[Kind::LostUpdate]),
+        trial("rejects_an_early_timeout", with_report(timeout), &[Kind::TooEarly]),
+        trial("rejects_a_wait_far_beyond_the_timeout", with_writes(with_report(late)), &[Kind::NeverWoken]),
+        trial("rejects_a_lost_lock_without_a_fault", with_report(lost.clone()), &[Kind::Unprovoked]),
+        trial("accepts_a_lost_lock_after_kill_connection", with_injected_kill(with_report(lost.clone())), &[]),
+        trial(
+            "rejects_a_lost_lock_after_only_kill_query",
+            History { interrupted: [FIRST].into(), ..with_report(lost.clone()) },
             &[Kind::Unprovoked],
         ),
-        trial("a_lock_lost_by_a_doubtful_grant", History { reports: vec![lost], ..killed(true) }, &[]),
         trial(
-            "more_interrupted_than_killed",
-            History { interrupted: [FIRST].into(), ..told(interrupted) },
+            "accepts_a_lost_lock_after_an_interrupted_grant",
+            History { reports: vec![lost], ..with_self_kill(true) },
+            &[],
+        ),
+        trial(
+            "rejects_more_interrupted_sections_than_kill_statements",
+            History { interrupted: [FIRST].into(), ..with_report(interrupted) },
             &[Kind::Unprovoked],
         ),
-        trial("a_lock_held_before", told(held), &[Kind::Leak]),
-        trial("a_healthy_session_killed", killed(false), &[Kind::HealthyKilled]),
-        trial("a_session_killed_by_the_fault_injector_too", ended(killed(false)), &[]),
-        trial("a_session_killed_for_a_doubtful_grant", killed(true), &[]),
-        trial("a_session_killed_after_a_reported_section", killed_after_section(&[FIRST]), &[Kind::HealthyKilled]),
-        trial("a_session_killed_by_a_process_that_died_before_its_report", killed_after_section(&[]), &[]),
-        trial("a_healthy_session_gone", gone(), &[Kind::HealthyKilled]),
-        trial("a_session_gone_that_the_fault_injector_killed", ended(gone()), &[]),
+        trial("rejects_already_held_without_an_outer_section", with_report(held), &[Kind::Leak]),
+        trial("rejects_a_healthy_session_that_killed_itself", with_self_kill(false), &[Kind::HealthyKilled]),
+        trial(
+            "accepts_a_self_kill_of_a_session_that_the_fault_injector_also_killed",
+            with_injected_kill(with_self_kill(false)),
+            &[],
+        ),
+        trial("accepts_a_self_kill_after_an_interrupted_grant", with_self_kill(true), &[]),
+        trial(
+            "rejects_a_self_kill_after_a_successful_section",
+            with_self_kill_after_section(&[FIRST]),
+            &[Kind::HealthyKilled],
+        ),
+        trial(
+            "accepts_a_self_kill_if_the_process_died_before_reporting_the_section",
+            with_self_kill_after_section(&[]),
+            &[],
+        ),
+        trial("rejects_a_healthy_session_that_disappeared", with_gone_session(), &[Kind::HealthyKilled]),
+        trial("accepts_a_session_that_disappeared_after_kill_connection", with_injected_kill(with_gone_session()), &[]),
     ]
 }
 
@@ -132,41 +164,41 @@ fn report(section: u64) -> Report {
     Report {
         section: SectionId(section),
         connection: Some(section),
-        in_turn: false,
+        via_lock_pool: false,
         by_guard: false,
         updates: 1,
         timeout: Some(Duration::from_secs(1)),
         waited: Duration::from_millis(1),
         outcome: Outcome::Ok,
         alone: true,
-        within: false,
+        nested_in_same_lock: false,
     }
 }
 
-fn told(report: Report) -> History {
+fn with_report(report: Report) -> History {
     History { reports: vec![report], ..History::default() }
 }
 
 /// By itself, after nothing but `KILL QUERY`.
-fn killed(at_grant: bool) -> History {
-    let killed = vec![Killed { connection: FIRST, at_grant, last: vec!["SELECT 1".to_owned()] }];
-    History { interrupted: [FIRST].into(), killed, ..gone() }
+fn with_self_kill(at_grant: bool) -> History {
+    let killed = vec![SelfKill { connection: FIRST, at_grant, last: vec!["SELECT 1".to_owned()] }];
+    History { interrupted: [FIRST].into(), killed, ..with_gone_session() }
 }
 
-fn killed_after_section(reported: &[u64]) -> History {
-    History { killed: killed(false).killed, ..with_events(&[FIRST, FIRST], reported) }
+fn with_self_kill_after_section(reported: &[u64]) -> History {
+    History { killed: with_self_kill(false).killed, ..with_events(&[FIRST, FIRST], reported) }
 }
 
 /// The fault injector has killed its session.
-fn ended(history: History) -> History {
-    History { interrupted: [FIRST].into(), ended: [FIRST].into(), ..history }
+fn with_injected_kill(history: History) -> History {
+    History { interrupted: [FIRST].into(), killed_by_injector: [FIRST].into(), ..history }
 }
 
-fn gone() -> History {
+fn with_gone_session() -> History {
     History { gone: vec![Gone { connection: FIRST, process: 0, life: 0 }], ..History::default() }
 }
 
-fn written(history: History) -> History {
+fn with_writes(history: History) -> History {
     let write = |(value, report): (i64, &Report)| Write {
         id: value as u64,
         section: report.section.0,
@@ -178,30 +210,30 @@ fn written(history: History) -> History {
 }
 
 /// The same, by leaders.
-fn led(history: History) -> History {
-    over(LEADER, history)
+fn on_leader_lock(history: History) -> History {
+    on_lock(LEADER, history)
 }
 
-fn over(name: &str, mut history: History) -> History {
+fn on_lock(name: &str, mut history: History) -> History {
     history.events.iter_mut().for_each(|event| event.name = name.to_owned());
     history
 }
 
 /// The same, over permits, of which there are two.
-fn permits(history: History) -> History {
-    over(PERMITS[0].0, history)
+fn on_two_permits(history: History) -> History {
+    on_lock(PERMITS[0].0, history)
 }
 
-fn shared(history: History) -> History {
-    over(SHARED, history)
+fn on_shared_lock(history: History) -> History {
+    on_lock(SHARED, history)
 }
 
 /// The same, over a lock that this section has alone, and others share.
-fn exclusive(section: u64, history: History) -> History {
-    weighing(capacity(SHARED), section, shared(history))
+fn with_exclusive(section: u64, history: History) -> History {
+    with_weight(capacity(SHARED), section, on_shared_lock(history))
 }
 
-fn weighing(weight: u32, section: u64, mut history: History) -> History {
+fn with_weight(weight: u32, section: u64, mut history: History) -> History {
     history.events.iter_mut().filter(|event| event.section == section).for_each(|event| event.weight = weight);
     history
 }
@@ -212,9 +244,9 @@ fn on_one_session(mut history: History) -> History {
 }
 
 /// A session came to a section with these locks.
-fn came_with(held: &str, kinds: &[&str]) -> History {
+fn with_held_locks(held: &str, kinds: &[&str]) -> History {
     let leak = held_locks::leak(&HeldLocks { id: FIRST, held: held.to_owned() }, kinds);
-    History { found: leak.into_iter().collect(), ..History::default() }
+    History { runtime_violations: leak.into_iter().collect(), ..History::default() }
 }
 
 /// Events of these sections in this order, of which those were told `Ok`.
@@ -228,5 +260,5 @@ fn with_events(sections: &[u64], ok: &[u64]) -> History {
         weight: 1,
     };
     let events = (1..).zip(sections).map(event).collect();
-    written(History { events, reports: ok.iter().copied().map(report).collect(), ..History::default() })
+    with_writes(History { events, reports: ok.iter().copied().map(report).collect(), ..History::default() })
 }

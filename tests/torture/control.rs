@@ -16,14 +16,14 @@ pub struct Control {
 }
 
 struct State {
-    wanted: Wanted,
+    command: Command,
     /// Threads that run no section, out of so many.
     waiting: usize,
     threads: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum Command {
     Go,
     Pause,
     Stop,
@@ -31,7 +31,7 @@ enum Wanted {
 
 impl Control {
     pub fn new(threads: usize) -> Self {
-        Self { state: Mutex::new(State { wanted: Wanted::Go, waiting: 0, threads }), changed: Condvar::new() }
+        Self { state: Mutex::new(State { command: Command::Go, waiting: 0, threads }), changed: Condvar::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -39,41 +39,41 @@ impl Control {
     }
 
     /// Asked by a thread between two sections, without a connection. The last one to pause says so to the parent.
-    pub fn may_go_on(&self) -> bool {
+    pub fn wait_while_paused(&self) -> bool {
         let mut state = self.state();
-        if state.wanted == Wanted::Pause {
+        if state.command == Command::Pause {
             state.waiting += 1;
             if state.waiting == state.threads {
                 Message::Idle.send();
             }
-            state = self.changed.wait_while(state, |state| state.wanted == Wanted::Pause).expect("nobody panics");
+            state = self.changed.wait_while(state, |state| state.command == Command::Pause).expect("nobody panics");
             state.waiting -= 1;
         }
-        state.wanted != Wanted::Stop
+        state.command != Command::Stop
     }
 
     pub fn is_running(&self) -> bool {
         // A thread that hangs after the stop is found, too: by the parent.
-        self.state().wanted != Wanted::Stop
+        self.state().command != Command::Stop
     }
 
     /// Until the input ends.
-    pub fn obey_input(&self) {
+    pub fn read_commands(&self) {
         for line in io::stdin().lines() {
             match line.as_deref() {
-                Ok(PAUSE) => self.want(Wanted::Pause),
-                Ok(GO) => self.want(Wanted::Go),
+                Ok(PAUSE) => self.set_command(Command::Pause),
+                Ok(GO) => self.set_command(Command::Go),
                 _ => break,
             }
         }
-        self.want(Wanted::Stop);
+        self.set_command(Command::Stop);
     }
 
-    fn want(&self, wanted: Wanted) {
+    fn set_command(&self, command: Command) {
         let mut state = self.state();
-        state.wanted = wanted;
+        state.command = command;
         // A pause so soon after another that nobody has gone on in between.
-        if wanted == Wanted::Pause && state.waiting == state.threads {
+        if command == Command::Pause && state.waiting == state.threads {
             Message::Idle.send();
         }
         drop(state);

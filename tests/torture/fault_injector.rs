@@ -16,16 +16,16 @@ use diesel::{
 };
 
 use crate::{
-    crew::{Crew, Stopped},
-    schedule::{Aim, Fault, Planned},
+    schedule::{Fault, PlannedFault, Target},
     subject::busy_locks,
+    supervisor::{Stopped, Supervisor},
 };
 
 /// So many `KILL QUERY` are a rain: sent in one go, they hit several statements of the victim in a row.
-const DROPS: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 /// Until others wait for a lock.
-const QUEUE: Duration = Duration::from_millis(3);
+const TIME_FOR_WAITERS: Duration = Duration::from_millis(3);
 
 pub struct FaultInjector {
     /// The only session on this server that is nobody's victim.
@@ -35,7 +35,7 @@ pub struct FaultInjector {
     pub done: BTreeMap<Fault, usize>,
     pub interrupted: HashSet<u64>,
     /// Those of them that were killed.
-    pub ended: HashSet<u64>,
+    pub killed_by_injector: HashSet<u64>,
     /// How many `KILL` were sent.
     pub kills: usize,
 }
@@ -48,24 +48,31 @@ struct Session {
 
 impl FaultInjector {
     pub fn new(conn: MysqlConnection, server: u32) -> Self {
-        Self { conn, server, done: BTreeMap::new(), interrupted: HashSet::new(), ended: HashSet::new(), kills: 0 }
+        Self {
+            conn,
+            server,
+            done: BTreeMap::new(),
+            interrupted: HashSet::new(),
+            killed_by_injector: HashSet::new(),
+            kills: 0,
+        }
     }
 
     pub fn done(&self) -> usize {
         self.done.values().sum()
     }
 
-    pub fn interrupt(&mut self, planned: Planned, crew: &mut Crew) -> io::Result<()> {
-        let Planned { fault, victim, time, interrupts, gap, .. } = planned;
+    pub fn inject(&mut self, planned: PlannedFault, supervisor: &mut Supervisor) -> io::Result<()> {
+        let PlannedFault { fault, victim, time, interrupts, gap, .. } = planned;
         let done = match fault {
-            Fault::KillConnection(aim) => self.kill_connection(aim, victim),
-            Fault::KillQuery(aim) => self.kill_query(aim, victim, 1),
-            Fault::Burst(aim) => self.burst(aim, victim, interrupts, gap),
-            Fault::Rain(aim) => self.kill_query(aim, victim, DROPS),
+            Fault::KillConnection(target) => self.kill_connection(target, victim),
+            Fault::KillQuery(target) => self.kill_query(target, victim, 1),
+            Fault::Burst(target) => self.burst(target, victim, interrupts, gap),
+            Fault::Batch(target) => self.kill_query(target, victim, BATCH_SIZE),
             Fault::Grant => self.kill_at_grant(victim),
-            Fault::KillWorker => crew.replace(victim).map(|()| true)?,
+            Fault::KillWorker => supervisor.replace(victim).map(|()| true)?,
             Fault::StopWorker => {
-                crew.stop_for(victim, time);
+                supervisor.stop_for(victim, time);
                 true
             }
             Fault::StopServer => {
@@ -81,31 +88,31 @@ impl FaultInjector {
     }
 
     /// Whether the fault was injected. Noted before the fact: what it does is told at once.
-    fn kill_connection(&mut self, aim: Aim, victim: usize) -> bool {
-        let Some(id) = self.choose(aim, victim) else { return false };
-        self.ended.insert(id);
+    fn kill_connection(&mut self, target: Target, victim: usize) -> bool {
+        let Some(id) = self.choose(target, victim) else { return false };
+        self.killed_by_injector.insert(id);
         self.kill(&format!("KILL CONNECTION {id}"), &[id], 1)
     }
 
-    fn kill_query(&mut self, aim: Aim, victim: usize, times: usize) -> bool {
-        let Some(id) = self.choose(aim, victim) else { return false };
+    fn kill_query(&mut self, target: Target, victim: usize, times: usize) -> bool {
+        let Some(id) = self.choose(target, victim) else { return false };
         // The session may just have ended by itself. At the first error, the server leaves the rest of them out.
         self.kill(&format!("KILL QUERY {id};").repeat(times), &[id], times)
     }
 
     /// With pauses, in which the victim gets to its next statement.
-    fn burst(&mut self, aim: Aim, victim: usize, interrupts: usize, gap: Duration) -> bool {
-        let Some(id) = self.choose(aim, victim) else { return false };
+    fn burst(&mut self, target: Target, victim: usize, interrupts: usize, gap: Duration) -> bool {
+        let Some(id) = self.choose(target, victim) else { return false };
         (0..interrupts).all(|_| {
             thread::sleep(gap);
             self.kill(&format!("KILL QUERY {id}"), &[id], 1)
         })
     }
 
-    fn choose(&mut self, aim: Aim, victim: usize) -> Option<u64> {
-        let mut sessions = self.sessions(aim, victim).unwrap_or_default();
+    fn choose(&mut self, target: Target, victim: usize) -> Option<u64> {
+        let mut sessions = self.sessions(target, victim).unwrap_or_default();
         if sessions.is_empty() {
-            sessions = self.sessions(Aim::Any, victim).unwrap_or_default();
+            sessions = self.sessions(Target::Any, victim).unwrap_or_default();
         }
         (!sessions.is_empty()).then(|| sessions[victim % sessions.len()])
     }
@@ -125,8 +132,8 @@ impl FaultInjector {
         if !matches!(granted, Ok(Session { id: Some(1) })) {
             return false;
         }
-        thread::sleep(QUEUE);
-        let waiters = self.sessions(Aim::Waiter, victim).unwrap_or_default();
+        thread::sleep(TIME_FOR_WAITERS);
+        let waiters = self.sessions(Target::Waiter, victim).unwrap_or_default();
         // Some hundreds of microseconds go by until the waiter wakes up: so many, about, the server counts to.
         let count = victim / locks.len() % 64 * 1_000;
         let interrupt: String = waiters.iter().map(|id| format!("KILL QUERY {id};")).collect();
@@ -135,12 +142,12 @@ impl FaultInjector {
     }
 
     /// The workers' sessions: all that have logged in, but for this one.
-    pub fn sessions(&mut self, aim: Aim, victim: usize) -> QueryResult<Vec<u64>> {
-        let condition = match aim {
-            Aim::Any => "",
-            Aim::Busy => " AND COMMAND <> 'Sleep'",
-            Aim::Waiter => " AND STATE IN ('User lock', 'User sleep')",
-            Aim::Holder => {
+    pub fn sessions(&mut self, target: Target, victim: usize) -> QueryResult<Vec<u64>> {
+        let condition = match target {
+            Target::Any => "",
+            Target::Busy => " AND COMMAND <> 'Sleep'",
+            Target::Waiter => " AND STATE IN ('User lock', 'User sleep')",
+            Target::Holder => {
                 let locks = busy_locks();
                 &format!(" AND ID = IS_USED_LOCK('{}')", locks[victim % locks.len()])
             }

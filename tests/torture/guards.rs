@@ -6,13 +6,13 @@ use diesel_named_lock::{KeepAliveError, NamedLockError, NamedLockGuard, WatchedG
 
 use crate::{
     history::Outcome,
-    locking::{Conn, Verdict, Work, WorkError, of_section, told_by},
+    locking::{Conn, SectionResult, Work, WorkError, result_of_error, result_of_section},
     manager::Manager,
     message::Message,
     violation::{Kind, Violation},
 };
 
-const OFTEN: Duration = Duration::from_micros(500);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// Of a connection, or of a pool.
 pub trait Guard: Send + Sized + 'static {
@@ -59,46 +59,46 @@ impl Guard for PooledGuard<Manager> {
 }
 
 /// Runs it on another thread, to which the guard moves.
-pub fn section<G: Guard>(guard: G, watched: Option<Duration>, transaction: bool, work: &mut Work<'_>) -> Verdict {
-    let begun = match watched {
-        None => Ok(Begun::Plain(guard)),
-        Some(time) => guard.keep_alive(OFTEN).map(|watched| Begun::Watched(watched, time)),
+pub fn section<G: Guard>(guard: G, watched: Option<Duration>, transaction: bool, work: &mut Work<'_>) -> SectionResult {
+    let started = match watched {
+        None => Ok(StartedGuard::Plain(guard)),
+        Some(time) => guard.keep_alive(KEEP_ALIVE_INTERVAL).map(|watched| StartedGuard::Watched(watched, time)),
     };
     thread::scope(|scope| {
-        let section = scope.spawn(|| match begun {
-            Ok(Begun::Plain(guard)) => run(guard, transaction, work),
-            Ok(Begun::Watched(watched, time)) if watched.lost(time) => lost(watched.into_guard()),
-            Ok(Begun::Watched(watched, _)) => run(watched.into_guard(), transaction, work),
-            Err(refused) => failed(refused.into_guard()),
+        let section = scope.spawn(|| match started {
+            Ok(StartedGuard::Plain(guard)) => run(guard, transaction, work),
+            Ok(StartedGuard::Watched(watched, time)) if watched.lost(time) => release_lost(watched.into_guard()),
+            Ok(StartedGuard::Watched(watched, _)) => run(watched.into_guard(), transaction, work),
+            Err(refused) => release_after_failed_keep_alive(refused.into_guard()),
         });
         section.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 
-enum Begun<G> {
+enum StartedGuard<G> {
     Plain(G),
     Watched(WatchedGuard<G>, Duration),
 }
 
-fn run<G: Guard>(mut guard: G, transaction: bool, work: &mut Work<'_>) -> Verdict {
+fn run<G: Guard>(mut guard: G, transaction: bool, work: &mut Work<'_>) -> SectionResult {
     let value = if transaction { guard.transaction(work) } else { work(guard.conn()) };
-    of_section(&value, guard.release().err().as_ref())
+    result_of_section(&value, guard.release().err().as_ref())
 }
 
 /// What a watch has told must hold at the end.
-fn lost<G: Guard>(guard: G) -> Verdict {
+fn release_lost<G: Guard>(guard: G) -> SectionResult {
     guard.release().err().as_ref().map_or_else(
         || {
             let what = "a guard that was told lost was held to its end";
             Message::Violation(Violation::new(Kind::Impossible, what)).send();
-            Verdict { outcome: Outcome::Lost, alone: false }
+            SectionResult { outcome: Outcome::Lost, alone: false }
         },
-        told_by,
+        result_of_error,
     )
 }
 
 /// The first statement of the watch failed.
-fn failed<G: Guard>(guard: G) -> Verdict {
-    let broke = Verdict { outcome: Outcome::WorkBroke, alone: false };
-    guard.release().err().as_ref().map_or(broke, told_by)
+fn release_after_failed_keep_alive<G: Guard>(guard: G) -> SectionResult {
+    let broke = SectionResult { outcome: Outcome::WorkBroke, alone: false };
+    guard.release().err().as_ref().map_or(broke, result_of_error)
 }

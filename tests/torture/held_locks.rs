@@ -10,9 +10,9 @@ use diesel::{
 
 use crate::{
     locking::Conn,
-    manager::until_responded,
+    manager::retry_on_error,
     message::Message,
-    performer::Performer,
+    runner::SectionRunner,
     subject::{all_locks, kind},
     violation::{Kind, Violation},
 };
@@ -28,8 +28,8 @@ pub struct HeldLocks {
 
 /// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be
 /// queried. The section will notice.
-pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
-    judge(until_responded(|| sql_query(query()).get_result(conn)), kinds, performer)
+pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], runner: SectionRunner<'_>) -> Option<u64> {
+    report_leak(retry_on_error(|| sql_query(query()).get_result(conn)), kinds, runner)
 }
 
 pub fn query() -> String {
@@ -37,14 +37,14 @@ pub fn query() -> String {
     format!("SELECT CONNECTION_ID() AS id, CONCAT({}) AS held", held.collect::<Vec<_>>().join(", "))
 }
 
-pub fn judge(look: QueryResult<HeldLocks>, kinds: &[&str], performer: Performer<'_>) -> Option<u64> {
-    let look = look.ok()?;
-    if let Some(leak) = leak(&look, kinds) {
-        let Performer { process, life, .. } = performer;
+pub fn report_leak(locks: QueryResult<HeldLocks>, kinds: &[&str], runner: SectionRunner<'_>) -> Option<u64> {
+    let locks = locks.ok()?;
+    if let Some(leak) = leak(&locks, kinds) {
+        let SectionRunner { process, life, .. } = runner;
         Message::Violation(Violation { what: format!("process {process} (life {life}): {}", leak.what), ..leak })
             .send();
     }
-    Some(look.id)
+    Some(locks.id)
 }
 
 /// If the session holds anything else than it should.

@@ -67,7 +67,7 @@ pub struct Report {
     /// The session it ran on; `None` if that could not be queried.
     pub connection: Option<u64>,
     /// It came with its turn in the queue of the process.
-    pub in_turn: bool,
+    pub via_lock_pool: bool,
     pub by_guard: bool,
     /// How many counters it has changed, if it was `Ok`.
     pub updates: usize,
@@ -79,7 +79,7 @@ pub struct Report {
     /// It was told that nobody else had the lock from before the work to after it.
     pub alone: bool,
     /// It was inside of another section over one of its locks.
-    pub within: bool,
+    pub nested_in_same_lock: bool,
 }
 
 /// A row of `events`: written on the section's own session, in a table without transactions, so that it stays whatever
@@ -117,7 +117,7 @@ pub struct Counter {
 
 /// A session that was killed from within.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Killed {
+pub struct SelfKill {
     pub connection: u64,
     /// Its acquire was interrupted at the moment of the grant. Then nobody can tell whether an outer section holds the
     /// lock.
@@ -160,15 +160,15 @@ pub struct History {
     /// The sessions that the fault injector has aimed at.
     pub interrupted: HashSet<u64>,
     /// Those of them that it has killed.
-    pub ended: HashSet<u64>,
+    pub killed_by_injector: HashSet<u64>,
     /// How many `KILL` it has sent.
     pub kills: usize,
-    pub killed: Vec<Killed>,
+    pub killed: Vec<SelfKill>,
     pub closed: Vec<Closed>,
     pub gone: Vec<Gone>,
     pub given_up: Vec<GivenUp>,
     /// What was found while it ran.
-    pub found: Vec<Violation>,
+    pub runtime_violations: Vec<Violation>,
 }
 
 impl fmt::Display for Event {

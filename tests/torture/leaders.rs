@@ -18,13 +18,13 @@ use fastrand::Rng;
 use crate::{
     control::Control,
     history::{Outcome, Report, SectionId},
-    locking::{Verdict, told_by},
+    locking::{SectionResult, result_of_error},
     manager,
     message::Message,
     subject::Share,
     tables::{LEADER, Value, insert_event, write_counter},
     violation::{Kind, Violation},
-    worker::{Orders, Watch},
+    worker::{Watchdog, WorkerOptions},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,71 +39,76 @@ enum Update {
     Refused,
 }
 
-pub fn lead(orders: &Orders, thread: u8, control: &Control, watch: &Watch) {
-    let Orders { seed, process, life, .. } = *orders;
+pub fn lead(options: &WorkerOptions, thread: u8, control: &Control, watchdog: &Watchdog) {
+    let WorkerOptions { seed, process, life, .. } = *options;
     let mut rng = Rng::with_seed(seed ^ u64::from(process) << 16 ^ u64::from(life));
-    let url = orders.url.clone();
+    let url = options.url.clone();
     let connect = move || manager::connect(&url).map(|(conn, _)| conn);
     let election = LeaderElection::new(LEADER, connect).expect("a valid name").longest_pause(Duration::from_millis(50));
     // A leader steps down after a silence of two thirds of it, which a very busy machine may take for a response.
     let election = election.idle_limit(Duration::from_secs(60));
-    let mut desk = Desk { url: &orders.url, conn: None };
+    let mut writer = Writer { url: &options.url, conn: None };
     for number in 1.. {
-        if !control.may_go_on() {
+        if !control.wait_while_paused() {
             break;
         }
-        watch.begin(thread, number);
+        watchdog.begin(thread, number);
         let section = SectionId::new(process, life, thread, number);
-        lead_once(&election, &mut desk, section, Duration::from_micros(rng.u64(..20_000)));
-        watch.end(thread);
+        lead_once(&election, &mut writer, section, Duration::from_micros(rng.u64(..20_000)));
+        watchdog.end(thread);
         thread::sleep(Duration::from_micros(rng.u64(..5_000)));
     }
 }
 
-fn lead_once(election: &LeaderElection<MysqlConnection>, desk: &mut Desk<'_>, section: SectionId, time: Duration) {
+fn lead_once(election: &LeaderElection<MysqlConnection>, writer: &mut Writer<'_>, section: SectionId, time: Duration) {
     let begun = Instant::now();
     let campaign = election.campaign(TIMEOUT);
     let waited = begun.elapsed();
-    let (connection, verdict) = match campaign {
-        Ok(leader) => (Some(leader.connection_id().get()), term(leader, desk, section, time)),
-        Err(error) => (None, not_elected(&error)),
+    let (connection, result) = match campaign {
+        Ok(leader) => (Some(leader.connection_id().get()), run_term(leader, writer, section, time)),
+        Err(error) => (None, result_of_failed_campaign(&error)),
     };
-    let Verdict { outcome, alone } = verdict;
+    let SectionResult { outcome, alone } = result;
     Message::Section(Report {
         section,
         connection,
-        in_turn: false,
+        via_lock_pool: false,
         by_guard: false,
         updates: 1,
         timeout: Some(TIMEOUT),
         waited,
         outcome,
         alone,
-        within: false,
+        nested_in_same_lock: false,
     })
     .send();
 }
 
-fn not_elected(error: &CampaignError) -> Verdict {
+fn result_of_failed_campaign(error: &CampaignError) -> SectionResult {
     match error {
-        CampaignError::Lock(error) => told_by(error),
-        _ => Verdict { outcome: Outcome::Broken, alone: false },
+        CampaignError::Lock(error) => result_of_error(error),
+        _ => SectionResult { outcome: Outcome::Broken, alone: false },
     }
 }
 
 /// One update, and some time.
-fn term(leader: Leadership<MysqlConnection>, desk: &mut Desk<'_>, section: SectionId, time: Duration) -> Verdict {
-    desk.write(&leader, |conn, _| Ok(insert_event(conn, section.0, Share::all_of(LEADER), "enter")?));
-    let update = desk.write(&leader, |conn, leader| conn.transaction(|conn| update(conn, leader, section)));
+fn run_term(
+    leader: Leadership<MysqlConnection>,
+    writer: &mut Writer<'_>,
+    section: SectionId,
+    time: Duration,
+) -> SectionResult {
+    writer.write(&leader, |conn, _| Ok(insert_event(conn, section.0, Share::all_of(LEADER), "enter")?));
+    let update = writer.write(&leader, |conn, leader| conn.transaction(|conn| update(conn, leader, section)));
     leader.stepped_down(time);
-    desk.write(&leader, |conn, _| Ok(insert_event(conn, section.0, Share::all_of(LEADER), "leave")?));
+    writer.write(&leader, |conn, _| Ok(insert_event(conn, section.0, Share::all_of(LEADER), "leave")?));
     match leader.resign() {
-        Err(error) => told_by(&error),
-        Ok(()) if update == Update::Done => Verdict { outcome: Outcome::Ok, alone: true },
+        Err(error) => result_of_error(&error),
+        Ok(()) if update == Update::Done => SectionResult { outcome: Outcome::Ok, alone: true },
         Ok(()) => {
             let what = format!("{section} led to its end, and its update was {update:?}");
             Message::Violation(Violation::new(Kind::FalseOk, what)).send();
-            Verdict { outcome: Outcome::WorkFailed, alone: true }
+            SectionResult { outcome: Outcome::WorkFailed, alone: true }
         }
     }
 }
@@ -121,12 +126,12 @@ fn update(
 }
 
 /// Where a leader writes.
-struct Desk<'d> {
+struct Writer<'d> {
     url: &'d str,
     conn: Option<MysqlConnection>,
 }
 
-impl Desk<'_> {
+impl Writer<'_> {
     /// Tries until it is done, on another connection each time.
     fn write(
         &mut self,

@@ -29,7 +29,7 @@ struct Holder {
 }
 
 /// The locks that stay held, for so long. (The server ends a session that was killed sooner, however busy it is.)
-pub fn look(conn: &mut MysqlConnection, limit: Duration) -> QueryResult<Vec<Violation>> {
+pub fn find(conn: &mut MysqlConnection, limit: Duration) -> QueryResult<Vec<Violation>> {
     let mut violations = Vec::new();
     let start = Instant::now();
     for name in all_locks() {

@@ -12,13 +12,13 @@ pub type Conn = PooledConnection<Manager>;
 pub type Locks = NamedLockPool<Manager>;
 
 /// On which connection a section runs.
-pub enum Place<'p> {
-    On(&'p mut Conn),
+pub enum SectionMode<'p> {
+    Closure(&'p mut Conn),
     /// On the one that comes with its turn in the queue of the process, perhaps with the lock.
-    InTurn(&'p Locks),
+    PoolClosure(&'p Locks),
     /// By a guard.
-    Owned(Conn, Guarded),
-    OwnedInTurn(&'p Locks, Guarded),
+    Guard(Conn, Guarded),
+    PoolGuard(&'p Locks, Guarded),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -32,7 +32,7 @@ pub enum Locking {
     /// The next holder gets in before the update is there.
     ReleasedBeforeCommit,
     /// After an error, of the acquire or of the release, nothing is released.
-    ErrorsTakenForNotHeld,
+    NoReleaseAfterError,
     /// A release that is interrupted once is not requested again: the session is killed.
     KilledWhenInterrupted,
     /// What the server returns for `GET_LOCK` is not looked at.
@@ -47,14 +47,14 @@ pub enum Locking {
 
 impl Locking {
     /// Whether it is wrong with permits and shared locks only.
-    pub fn is_of_permits(self) -> bool {
+    pub fn is_permit_bug(self) -> bool {
         matches!(self, Self::OnePermitTooMany | Self::TurnstileKept | Self::ExclusiveBesideShared)
     }
 }
 
 /// What the caller asks for.
 #[derive(Debug, Clone)]
-pub struct Order {
+pub struct LockRequest {
     pub subject: Subject,
     /// `None`: for ever.
     pub timeout: Option<Duration>,
@@ -62,7 +62,7 @@ pub struct Order {
     pub transaction: bool,
 }
 
-impl Order {
+impl LockRequest {
     pub fn lock(&self) -> Result<NamedLock, NamedLockError> {
         let mut lock = self.subject.lock()?;
         lock = self.timeout.map_or(lock.clone().wait_forever(), |timeout| lock.timeout(timeout));
@@ -72,7 +72,7 @@ impl Order {
 
 /// What the caller is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verdict {
+pub struct SectionResult {
     pub outcome: Outcome,
     /// Nobody else had the lock from before the work to after it.
     pub alone: bool,
@@ -84,63 +84,67 @@ pub enum WorkError {
     /// A statement failed.
     Database,
     /// The work was to fail.
-    Chosen,
+    Planned,
 }
 
 pub type Work<'w> = dyn FnMut(&mut Conn) -> Result<(), WorkError> + Send + 'w;
 
-pub fn section(locking: Locking, place: Place<'_>, order: &Order, work: &mut Work<'_>) -> Verdict {
-    match (locking, place) {
-        (Locking::Ours, place) => ours(place, order, work).unwrap_or_else(|error| told_by(&error)),
-        (by_hand, Place::On(conn)) => by_hand::section(by_hand, conn, order, work),
+pub fn section(locking: Locking, mode: SectionMode<'_>, request: &LockRequest, work: &mut Work<'_>) -> SectionResult {
+    match (locking, mode) {
+        (Locking::Ours, mode) => ours(mode, request, work).unwrap_or_else(|error| result_of_error(&error)),
+        (by_hand, SectionMode::Closure(conn)) => by_hand::section(by_hand, conn, request, work),
         _ => unreachable!("no queue and no guard by hand"),
     }
 }
 
-fn ours(place: Place<'_>, order: &Order, work: &mut Work<'_>) -> Result<Verdict, NamedLockError> {
-    let (lock, transaction) = (order.lock()?, order.transaction);
-    let section = match place {
-        Place::On(conn) if transaction => return Ok(of_transaction(&lock.run_transaction(conn, work))),
-        Place::InTurn(locks) if transaction => return Ok(of_transaction(&locks.run_transaction(&lock, work))),
-        Place::On(conn) => lock.section(conn, work)?,
-        Place::InTurn(locks) => locks.section(&lock, work)?,
-        Place::Owned(conn, Guarded { watched }) => {
+fn ours(mode: SectionMode<'_>, request: &LockRequest, work: &mut Work<'_>) -> Result<SectionResult, NamedLockError> {
+    let (lock, transaction) = (request.lock()?, request.transaction);
+    let section = match mode {
+        SectionMode::Closure(conn) if transaction => {
+            return Ok(result_of_transaction(&lock.run_transaction(conn, work)));
+        }
+        SectionMode::PoolClosure(locks) if transaction => {
+            return Ok(result_of_transaction(&locks.run_transaction(&lock, work)));
+        }
+        SectionMode::Closure(conn) => lock.section(conn, work)?,
+        SectionMode::PoolClosure(locks) => locks.section(&lock, work)?,
+        SectionMode::Guard(conn, Guarded { watched }) => {
             let guard = lock.acquire(conn).map_err(|failed| failed.error)?;
             return Ok(guards::section(guard, watched, transaction, work));
         }
-        Place::OwnedInTurn(locks, Guarded { watched }) => {
+        SectionMode::PoolGuard(locks, Guarded { watched }) => {
             return Ok(guards::section(locks.acquire(&lock)?, watched, transaction, work));
         }
     };
-    Ok(of_section(&section.value, section.error.as_ref()))
+    Ok(result_of_section(&section.value, section.error.as_ref()))
 }
 
 /// The work's error wins over that of the lock: who gets it learns nothing of the lock.
-pub fn of_transaction(outcome: &Result<(), WorkError>) -> Verdict {
+pub fn result_of_transaction(outcome: &Result<(), WorkError>) -> SectionResult {
     match outcome {
-        Ok(()) => Verdict { outcome: Outcome::Ok, alone: true },
-        Err(WorkError::Lock(error)) => told_by(error),
-        Err(error) => Verdict { outcome: of_work(error), alone: false },
+        Ok(()) => SectionResult { outcome: Outcome::Ok, alone: true },
+        Err(WorkError::Lock(error)) => result_of_error(error),
+        Err(error) => SectionResult { outcome: outcome_of_work_error(error), alone: false },
     }
 }
 
-pub fn of_section(value: &Result<(), WorkError>, error: Option<&NamedLockError>) -> Verdict {
+pub fn result_of_section(value: &Result<(), WorkError>, error: Option<&NamedLockError>) -> SectionResult {
     match (value, error) {
-        (_, Some(error)) => told_by(error),
-        (Ok(()), None) => Verdict { outcome: Outcome::Ok, alone: true },
-        (Err(error), None) => Verdict { outcome: of_work(error), alone: true },
+        (_, Some(error)) => result_of_error(error),
+        (Ok(()), None) => SectionResult { outcome: Outcome::Ok, alone: true },
+        (Err(error), None) => SectionResult { outcome: outcome_of_work_error(error), alone: true },
     }
 }
 
-pub fn of_work(error: &WorkError) -> Outcome {
+pub fn outcome_of_work_error(error: &WorkError) -> Outcome {
     match error {
-        WorkError::Lock(error) => told_by(error).outcome,
+        WorkError::Lock(error) => result_of_error(error).outcome,
         WorkError::Database => Outcome::WorkBroke,
-        WorkError::Chosen => Outcome::WorkFailed,
+        WorkError::Planned => Outcome::WorkFailed,
     }
 }
 
-pub fn told_by(error: &NamedLockError) -> Verdict {
+pub fn result_of_error(error: &NamedLockError) -> SectionResult {
     let outcome = match error {
         NamedLockError::Timeout { .. } | NamedLockError::NoConnection { .. } => Outcome::Timeout,
         NamedLockError::AlreadyHeld { .. } => Outcome::AlreadyHeld,
@@ -154,7 +158,7 @@ pub fn told_by(error: &NamedLockError) -> Verdict {
         NamedLockError::Database(_) => Outcome::WorkBroke,
         _ => Outcome::Refused,
     };
-    Verdict { outcome, alone: false }
+    SectionResult { outcome, alone: false }
 }
 
 impl From<NamedLockError> for WorkError {

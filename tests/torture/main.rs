@@ -22,19 +22,18 @@ use test_server::{Product, Server};
 use crate::{
     locking::Locking,
     run::{Settings, run},
-    schedule::Means,
+    schedule::FaultSet,
     violation::Kind,
-    worker::Orders,
+    worker::WorkerOptions,
 };
 
 mod by_hand;
 mod checker;
 mod checker_tests;
 mod control;
-mod crew;
 mod fault_injector;
 mod guards;
-mod healthy;
+mod healthy_sessions;
 mod held_locks;
 mod history;
 mod leaders;
@@ -43,12 +42,13 @@ mod locking;
 mod manager;
 mod message;
 mod observer;
-mod performer;
 mod report;
 mod run;
+mod runner;
 mod schedule;
 mod semaphore;
 mod subject;
+mod supervisor;
 mod tables;
 mod tasks;
 mod violation;
@@ -74,33 +74,37 @@ struct Options {
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(WORKER) {
-        worker::run(&Orders::parse_from(std::env::args().skip(1)));
+        worker::run(&WorkerOptions::parse_from(std::env::args().skip(1)));
         return ExitCode::SUCCESS;
     }
     let Options { long, seed, mut test } = Options::parse();
-    let seed = seed.unwrap_or_else(seed_of_now);
+    let seed = seed.unwrap_or_else(seed_from_clock);
     if !test.list {
         println!("seed {seed}");
     }
     // They share a server, and hurt it.
     test.test_threads = Some(1);
-    let wrong = |name, locking, kind| Trial::test(name, move || finds(locking, kind, seed));
+    let faulty = |name, locking, kind| Trial::test(name, move || finds_violation(locking, kind, seed));
     let mut trials = vec![
         Trial::test("torture", move || torture(seed, long)),
-        Trial::test("checker_finds_nothing_wrong_where_nothing_is", move || finds_nothing(seed)),
+        Trial::test("checker_finds_no_violation_with_correct_locking", move || finds_no_violation(seed)),
         Trial::test("checker_finds_a_stalled_process_and_too_many_sessions", move || finds_unavailability(seed)),
-        wrong("checker_finds_a_skipped_release", Locking::ReleaseSkipped, Kind::Leak),
-        wrong("checker_finds_a_release_before_the_commit", Locking::ReleasedBeforeCommit, Kind::LostUpdate),
-        wrong("checker_finds_errors_taken_for_not_held", Locking::ErrorsTakenForNotHeld, Kind::Leak),
-        wrong(
+        faulty("checker_finds_a_skipped_release", Locking::ReleaseSkipped, Kind::Leak),
+        faulty("checker_finds_a_release_before_the_commit", Locking::ReleasedBeforeCommit, Kind::LostUpdate),
+        faulty("checker_finds_a_lock_that_is_not_released_after_an_error", Locking::NoReleaseAfterError, Kind::Leak),
+        faulty(
             "checker_finds_a_session_killed_after_one_interruption",
             Locking::KilledWhenInterrupted,
             Kind::HealthyKilled,
         ),
-        wrong("checker_finds_ignored_responses", Locking::ResponsesIgnored, Kind::Overlap),
-        wrong("checker_finds_one_permit_too_many", Locking::OnePermitTooMany, Kind::Overlap),
-        wrong("checker_finds_a_turnstile_that_is_kept", Locking::TurnstileKept, Kind::Leak),
-        wrong("checker_finds_an_exclusive_section_beside_a_shared_one", Locking::ExclusiveBesideShared, Kind::Overlap),
+        faulty("checker_finds_an_overlap_if_get_lock_responses_are_ignored", Locking::ResponsesIgnored, Kind::Overlap),
+        faulty("checker_finds_one_permit_too_many", Locking::OnePermitTooMany, Kind::Overlap),
+        faulty("checker_finds_a_turnstile_that_is_not_released_after_a_timeout", Locking::TurnstileKept, Kind::Leak),
+        faulty(
+            "checker_finds_an_exclusive_section_that_overlaps_a_shared_one",
+            Locking::ExclusiveBesideShared,
+            Kind::Overlap,
+        ),
     ];
     trials.extend(checker_tests::trials());
     trials.push(observer::trial());
@@ -108,12 +112,20 @@ fn main() -> ExitCode {
 }
 
 fn torture(seed: u64, long: bool) -> Result<(), Failed> {
-    let (sections, faults, pace) = match long {
+    let (sections, faults, fault_interval) = match long {
         true => (100_000, 5_000, Duration::from_millis(50)),
         false => (4_000, 400, Duration::from_millis(20)),
     };
-    let limit = Duration::from_secs(30 * 60);
-    let settings = Settings { sections, faults, pace, limit, tasks: 2, leaders: 1, ..common(Locking::Ours, seed) };
+    let time_limit = Duration::from_secs(30 * 60);
+    let settings = Settings {
+        sections,
+        faults,
+        fault_interval,
+        time_limit,
+        tasks: 2,
+        leaders: 1,
+        ..base_settings(Locking::Ours, seed)
+    };
     let summary = run(server(), &settings).map_err(|error| error.to_string())?;
     summary.print(server());
     summary.print_violations();
@@ -124,8 +136,8 @@ fn torture(seed: u64, long: bool) -> Result<(), Failed> {
 }
 
 /// Without it, the others might find a mistake of the workload.
-fn finds_nothing(seed: u64) -> Result<(), Failed> {
-    let settings = Settings { sections: 1_000, ..quick(Locking::ByHand, seed) };
+fn finds_no_violation(seed: u64) -> Result<(), Failed> {
+    let settings = Settings { sections: 1_000, ..quick_settings(Locking::ByHand, seed) };
     let summary = run(server(), &settings).map_err(|error| error.to_string())?;
     summary.print_violations();
     match summary.violations.len() {
@@ -136,9 +148,9 @@ fn finds_nothing(seed: u64) -> Result<(), Failed> {
 
 /// Runs with limits that nothing can keep.
 fn finds_unavailability(seed: u64) -> Result<(), Failed> {
-    let usual = Settings { sections: 1_000, ..quick(Locking::Ours, seed) };
+    let usual = Settings { sections: 1_000, ..quick_settings(Locking::Ours, seed) };
     for (settings, kind) in [
-        (Settings { recovery: Duration::ZERO, ..usual.clone() }, Kind::NoRecovery),
+        (Settings { recovery_timeout: Duration::ZERO, ..usual.clone() }, Kind::NoRecovery),
         (Settings { sessions: 2, ..usual }, Kind::TooManySessions),
     ] {
         assert!(run(server(), &settings).map_err(|error| error.to_string())?.has(kind), "{kind:?}");
@@ -147,17 +159,17 @@ fn finds_unavailability(seed: u64) -> Result<(), Failed> {
 }
 
 /// Runs the same workload with a locking that is wrong.
-fn finds(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed> {
+fn finds_violation(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed> {
     // On one CPU, an interruption seldom meets the moment that matters.
     const ATTEMPTS: u64 = 20;
 
-    let (means, sections) = match locking {
-        Locking::ErrorsTakenForNotHeld | Locking::KilledWhenInterrupted => (Means::Queries, 5_000),
-        locking if locking.is_of_permits() => (Means::None, 500),
-        _ => (Means::None, 1_000),
+    let (fault_set, sections) = match locking {
+        Locking::NoReleaseAfterError | Locking::KilledWhenInterrupted => (FaultSet::Queries, 5_000),
+        locking if locking.is_permit_bug() => (FaultSet::None, 500),
+        _ => (FaultSet::None, 1_000),
     };
     for seed in (0..ATTEMPTS).map(|attempt| seed.wrapping_add(attempt)) {
-        let settings = Settings { means, sections, ..quick(locking, seed) };
+        let settings = Settings { fault_set, sections, ..quick_settings(locking, seed) };
         let summary = run(server(), &settings).map_err(|error| error.to_string())?;
         if summary.has(kind) {
             let one = summary.violations.iter().find(|violation| violation.kind == kind);
@@ -170,18 +182,18 @@ fn finds(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed> {
 }
 
 /// Soon over, without faults.
-fn quick(locking: Locking, seed: u64) -> Settings {
+fn quick_settings(locking: Locking, seed: u64) -> Settings {
     Settings {
-        means: Means::None,
-        pace: Duration::from_millis(5),
+        fault_set: FaultSet::None,
+        fault_interval: Duration::from_millis(5),
         checkpoint: 60,
-        hasty: true,
-        leak: Duration::from_secs(1),
-        ..common(locking, seed)
+        short_timeouts: true,
+        leak_timeout: Duration::from_secs(1),
+        ..base_settings(locking, seed)
     }
 }
 
-fn common(locking: Locking, seed: u64) -> Settings {
+fn base_settings(locking: Locking, seed: u64) -> Settings {
     Settings {
         locking,
         seed,
@@ -192,16 +204,16 @@ fn common(locking: Locking, seed: u64) -> Settings {
         connections: 3,
         sections: 0,
         faults: 0,
-        means: Means::All,
-        pace: Duration::ZERO,
+        fault_set: FaultSet::All,
+        fault_interval: Duration::ZERO,
         checkpoint: 100,
-        hasty: false,
-        leak: Duration::from_secs(30),
-        recovery: Duration::from_secs(120),
+        short_timeouts: false,
+        leak_timeout: Duration::from_secs(30),
+        recovery_timeout: Duration::from_secs(120),
         // Three pools of three. The rest are the leader's and the observers', and those of a process that was just
         // killed.
         sessions: 3 * 3 + 8,
-        limit: Duration::from_secs(10 * 60),
+        time_limit: Duration::from_secs(10 * 60),
     }
 }
 
@@ -211,6 +223,6 @@ fn server() -> &'static Server {
     SERVER.get_or_init(|| Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}")))
 }
 
-fn seed_of_now() -> u64 {
+fn seed_from_clock() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64)
 }

@@ -47,7 +47,7 @@ impl ManageConnection for Manager {
 
     fn is_valid(&self, conn: &mut MysqlConnection) -> Result<(), r2d2::Error> {
         // Not Diesel's `ping`, which is a cached statement: interrupted, it would hang at its next use with libmariadb.
-        until_responded(|| sql_query(PING).execute(conn)).map(drop).map_err(r2d2::Error::QueryError)
+        retry_on_error(|| sql_query(PING).execute(conn)).map(drop).map_err(r2d2::Error::QueryError)
     }
 
     fn has_broken(&self, conn: &mut MysqlConnection) -> bool {
@@ -58,23 +58,23 @@ impl ManageConnection for Manager {
 /// With an observer. Also its session.
 pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
     let mut conn = MysqlConnection::establish(url)?;
-    let session = until_responded(|| sql_query("SELECT CONNECTION_ID() AS id").get_result::<Session>(&mut conn));
+    let session = retry_on_error(|| sql_query("SELECT CONNECTION_ID() AS id").get_result::<Session>(&mut conn));
     let Session { id } = session.map_err(ConnectionError::CouldntSetupConfiguration)?;
     conn.set_instrumentation(Observer::new(id, url));
     Ok((conn, id))
 }
 
 /// `KILL QUERY` may interrupt some in a row.
-pub fn until_responded<T>(mut query: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
+pub fn retry_on_error<T>(mut query: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
     const ATTEMPTS: u32 = 30;
-    const AT_ONCE: u32 = 3;
+    const ATTEMPTS_WITHOUT_PAUSE: u32 = 3;
 
     let mut response = query();
     for failed in 1..ATTEMPTS {
         if response.is_ok() {
             break;
         }
-        thread::sleep(if failed < AT_ONCE { Duration::ZERO } else { Duration::from_millis(1) });
+        thread::sleep(if failed < ATTEMPTS_WITHOUT_PAUSE { Duration::ZERO } else { Duration::from_millis(1) });
         response = query();
     }
     response

@@ -12,7 +12,7 @@ use std::{
 use clap::ValueEnum;
 
 use crate::{
-    history::{Closed, GivenUp, Killed, Outcome, Report, SectionId},
+    history::{Closed, GivenUp, Outcome, Report, SectionId, SelfKill},
     violation::{Kind, Violation},
 };
 
@@ -22,7 +22,7 @@ pub enum Message {
     /// A session has begun.
     Opened(u64),
     /// A session is about to be killed from within.
-    Killed(Killed),
+    SelfKill(SelfKill),
     GivenUp(GivenUp),
     Closed(Closed),
     /// A thread has got its lock from another one of its process.
@@ -44,7 +44,7 @@ impl Message {
         match what {
             "section" => read_report(rest.split_ascii_whitespace()).map(Self::Section),
             "opened" => rest.parse().ok().map(Self::Opened),
-            "killed" => read_killed(rest).map(Self::Killed),
+            "killed" => read_killed(rest).map(Self::SelfKill),
             "given-up" => read_given_up(rest).map(Self::GivenUp),
             "closed" => {
                 let (connection, last) = rest.split_once(' ')?;
@@ -67,27 +67,27 @@ impl fmt::Display for Message {
             Self::Section(Report {
                 section,
                 connection,
-                in_turn,
+                via_lock_pool,
                 by_guard,
                 updates,
                 timeout,
                 waited,
                 outcome,
                 alone,
-                within,
+                nested_in_same_lock,
             }) => {
                 write!(
                     f,
-                    "section {} {} {in_turn} {by_guard} {updates} {} {} {} {alone} {within}",
+                    "section {} {} {via_lock_pool} {by_guard} {updates} {} {} {} {alone} {nested_in_same_lock}",
                     section.0,
                     connection.map_or_else(|| "-".to_owned(), |id| id.to_string()),
                     timeout.map_or_else(|| "-".to_owned(), |timeout| timeout.as_micros().to_string()),
                     waited.as_micros(),
-                    word(outcome)
+                    value_name(outcome)
                 )
             }
             Self::Opened(connection) => write!(f, "opened {connection}"),
-            Self::Killed(Killed { connection, at_grant, last }) => {
+            Self::SelfKill(SelfKill { connection, at_grant, last }) => {
                 write!(f, "killed {connection} {at_grant} {}", statements(last))
             }
             Self::GivenUp(GivenUp { connection, free_after }) => {
@@ -97,7 +97,7 @@ impl fmt::Display for Message {
             Self::HandedOff => write!(f, "handed-off"),
             Self::Idle => write!(f, "idle"),
             Self::Violation(Violation { kind, what, .. }) => {
-                write!(f, "violation {} {}", word(kind), what.replace('\n', " / "))
+                write!(f, "violation {} {}", value_name(kind), what.replace('\n', " / "))
             }
         }
     }
@@ -112,11 +112,11 @@ fn read_statements(last: &str) -> Vec<String> {
     last.split('\t').map(str::to_owned).collect()
 }
 
-fn read_killed(rest: &str) -> Option<Killed> {
+fn read_killed(rest: &str) -> Option<SelfKill> {
     let (connection, rest) = rest.split_once(' ')?;
     let (at_grant, last) = rest.split_once(' ')?;
     let (connection, at_grant) = (connection.parse().ok()?, at_grant.parse().ok()?);
-    Some(Killed { connection, at_grant, last: read_statements(last) })
+    Some(SelfKill { connection, at_grant, last: read_statements(last) })
 }
 
 fn read_given_up(rest: &str) -> Option<GivenUp> {
@@ -128,18 +128,18 @@ fn read_report(mut words: SplitAsciiWhitespace<'_>) -> Option<Report> {
     Some(Report {
         section: SectionId(words.next()?.parse().ok()?),
         connection: words.next()?.parse().ok(),
-        in_turn: words.next()?.parse().ok()?,
+        via_lock_pool: words.next()?.parse().ok()?,
         by_guard: words.next()?.parse().ok()?,
         updates: words.next()?.parse().ok()?,
         timeout: words.next()?.parse().ok().map(Duration::from_micros),
         waited: Duration::from_micros(words.next()?.parse().ok()?),
         outcome: Outcome::from_str(words.next()?, false).ok()?,
         alone: words.next()?.parse().ok()?,
-        within: words.next()?.parse().ok()?,
+        nested_in_same_lock: words.next()?.parse().ok()?,
     })
 }
 
 /// The word for a value on a command line and in a message.
-pub fn word(value: &impl ValueEnum) -> String {
+pub fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }

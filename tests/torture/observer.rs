@@ -11,19 +11,19 @@ use libtest_mimic::Trial;
 
 use crate::{
     held_locks::holds_any,
-    history::{Closed, GivenUp, Killed},
-    manager::{PING, until_responded},
+    history::{Closed, GivenUp, SelfKill},
+    manager::{PING, retry_on_error},
     message::Message,
     subject::all_locks,
-    tasks::dropping::give_up,
+    tasks::dropping::record_if_dropping,
 };
 
 /// As many attempts as this crate makes at a query. After that many, the query counts as failed.
 const ATTEMPTS: usize = 20;
 
 /// So many statements are remembered, and so many of them told.
-const MEMORY: usize = 3 * ATTEMPTS;
-const TOLD: usize = 8;
+const MAX_KEPT: usize = 3 * ATTEMPTS;
+const MAX_REPORTED: usize = 8;
 
 /// Before the error of one that failed.
 const FAILED: &str = " FAILED: ";
@@ -32,7 +32,7 @@ const FAILED: &str = " FAILED: ";
 const CLOSE: &str = ":close_connection";
 
 /// So many characters of each: those about an exclusive lock have many names.
-const LENGTH: usize = 2_000;
+const MAX_LENGTH: usize = 2_000;
 
 pub struct Observer {
     connection: u64,
@@ -42,53 +42,53 @@ pub struct Observer {
 }
 
 struct Sent {
-    what: What,
+    kind: StatementKind,
     text: String,
     is_finished: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum StatementKind {
     GetLock,
     /// The first statement for a permit.
     Enter,
     /// A later one.
     TakeSlot,
-    WhoHolds,
-    WhoAmI,
+    HolderQuery,
+    SessionQuery,
     Diagnostics,
-    Else,
+    Other,
 }
 
-impl What {
+impl StatementKind {
     fn of(text: &str) -> Self {
         match text {
             _ if text.contains("FIELD(CONNECTION_ID()") => Self::Enter,
             _ if text.contains("GET_LOCK(") && text.contains("SLEEP(") => Self::TakeSlot,
-            _ if text.contains("GET_LOCK(") && text.contains("RELEASE_LOCK(") => Self::WhoAmI,
+            _ if text.contains("GET_LOCK(") && text.contains("RELEASE_LOCK(") => Self::SessionQuery,
             _ if text.contains("GET_LOCK(") => Self::GetLock,
-            _ if text.contains("RELEASE_LOCK(") => Self::Else,
-            _ if text.contains("IS_USED_LOCK(") => Self::WhoHolds,
+            _ if text.contains("RELEASE_LOCK(") => Self::Other,
+            _ if text.contains("IS_USED_LOCK(") => Self::HolderQuery,
             _ if text.contains("@diesel_named_lock_error") => Self::Diagnostics,
-            _ => Self::Else,
+            _ => Self::Other,
         }
     }
 
     fn is_query(self) -> bool {
-        matches!(self, Self::WhoHolds | Self::WhoAmI | Self::Diagnostics)
+        matches!(self, Self::HolderQuery | Self::SessionQuery | Self::Diagnostics)
     }
 }
 
 impl Observer {
     pub fn new(connection: u64, url: &str) -> Self {
-        Self { connection, url: url.to_owned(), sent: VecDeque::with_capacity(MEMORY), killed: false }
+        Self { connection, url: url.to_owned(), sent: VecDeque::with_capacity(MAX_KEPT), killed: false }
     }
 
     fn sent(&mut self, text: String) {
-        if self.sent.len() == MEMORY {
+        if self.sent.len() == MAX_KEPT {
             self.sent.pop_front();
         }
-        self.sent.push_back(Sent { what: What::of(&text), text, is_finished: false });
+        self.sent.push_back(Sent { kind: StatementKind::of(&text), text, is_finished: false });
     }
 
     fn finished(&mut self, error: Option<&Error>) {
@@ -99,9 +99,9 @@ impl Observer {
 
     /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was
     /// interrupted: deadpool drops it then.
-    fn is_tested(&self) -> bool {
-        let is_responded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
-        self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !is_responded(sent))
+    fn is_in_checkout_test(&self) -> bool {
+        let has_succeeded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
+        self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !has_succeeded(sent))
     }
 
     /// Whether a statement is in flight, or is about to be repeated: after a failure, or after a look for a free slot.
@@ -120,38 +120,40 @@ impl Observer {
     ///
     /// The statements show that the query got a response: one that was not is asked again, up to the bound.
     fn was_in_doubt(&self) -> bool {
-        let mut sent = self.sent.iter().rev().skip_while(|sent| sent.what.is_query());
-        let Some(Sent { what: What::GetLock | What::Enter, text, .. }) = sent.next() else { return false };
-        if sent.next().is_some_and(|before| before.what == What::Enter) {
+        let mut sent = self.sent.iter().rev().skip_while(|sent| sent.kind.is_query());
+        let Some(Sent { kind: StatementKind::GetLock | StatementKind::Enter, text, .. }) = sent.next() else {
+            return false;
+        };
+        if sent.next().is_some_and(|before| before.kind == StatementKind::Enter) {
             return false;
         }
-        let last = self.sent.back().map(|sent| sent.what);
-        let in_a_row = self.sent.iter().rev().take_while(|sent| Some(sent.what) == last).count();
-        last.is_some_and(What::is_query) && in_a_row < ATTEMPTS && self.holds(text)
+        let last = self.sent.back().map(|sent| sent.kind);
+        let in_a_row = self.sent.iter().rev().take_while(|sent| Some(sent.kind) == last).count();
+        last.is_some_and(StatementKind::is_query) && in_a_row < ATTEMPTS && self.holds(text)
     }
 
     /// Whether another session sees that this one holds a lock that it has asked for.
     fn holds(&self, get_lock: &str) -> bool {
-        let is_asked_for =
+        let is_requested =
             |name: &&str| get_lock.contains(*name) || get_lock.contains(&format!("{:?}", name.as_bytes()));
         // On a connection of its own each time, which the fault injector may interrupt, too.
-        let held = until_responded(|| {
+        let held = retry_on_error(|| {
             let broken = |error: ConnectionError| Error::QueryBuilderError(error.into());
             let mut conn = MysqlConnection::establish(&self.url).map_err(broken)?;
-            holds_any(&mut conn, self.connection, all_locks().filter(is_asked_for))
+            holds_any(&mut conn, self.connection, all_locks().filter(is_requested))
         });
         held.unwrap_or(false)
     }
 
-    fn tell(&mut self) {
+    fn report_self_kill(&mut self) {
         self.killed = true;
         let (connection, at_grant, last) = (self.connection, self.was_in_doubt(), self.last());
-        Message::Killed(Killed { connection, at_grant, last }).send();
+        Message::SelfKill(SelfKill { connection, at_grant, last }).send();
     }
 
     fn last(&self) -> Vec<String> {
-        let skipped = self.sent.len().saturating_sub(TOLD);
-        self.sent.iter().skip(skipped).map(|sent| sent.text.chars().take(LENGTH).collect()).collect()
+        let skipped = self.sent.len().saturating_sub(MAX_REPORTED);
+        self.sent.iter().skip(skipped).map(|sent| sent.text.chars().take(MAX_LENGTH).collect()).collect()
     }
 }
 
@@ -159,10 +161,10 @@ impl Observer {
 impl Drop for Observer {
     fn drop(&mut self) {
         let connection = self.connection;
-        if give_up(connection) {
+        if record_if_dropping(connection) {
             return;
         }
-        let message = match self.is_tested() {
+        let message = match self.is_in_checkout_test() {
             true => Message::GivenUp(GivenUp { connection, free_after: Duration::ZERO }),
             false => Message::Closed(Closed { connection, last: self.last() }),
         };
@@ -178,13 +180,13 @@ impl Instrumentation for Observer {
                 if query.to_string().contains("@diesel_named_lock_probe") => {}
             InstrumentationEvent::StartQuery { query, .. } => {
                 let text = query.to_string();
-                if text.contains(CLOSE) && self.is_acquiring() && !give_up(self.connection) {
+                if text.contains(CLOSE) && self.is_acquiring() && !record_if_dropping(self.connection) {
                     // A pool continued the acquire of a dropped task, and nobody else wanted the lock.
                     self.killed = true;
                     Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
                 }
-                if text.starts_with("KILL IF(GET_LOCK(") && !give_up(self.connection) && !self.killed {
-                    self.tell();
+                if text.starts_with("KILL IF(GET_LOCK(") && !record_if_dropping(self.connection) && !self.killed {
+                    self.report_self_kill();
                 }
                 self.sent(text);
             }
@@ -196,10 +198,10 @@ impl Instrumentation for Observer {
 
 /// A check-out that ends between two attempts of the pool's test ends in that test, too.
 pub fn trial() -> Trial {
-    Trial::test("observer_on_check_outs_that_end_in_the_test_of_their_connection", || {
+    Trial::test("observer_treats_a_checkout_test_as_running_until_its_ping_succeeds", || {
         let interrupted = Error::QueryBuilderError("interrupted".into());
         let begun: &[Option<Option<&Error>>] = &[None];
-        for (sent, is_tested) in [
+        for (sent, is_in_checkout_test) in [
             (begun, true),
             (&[Some(Some(&interrupted))], true),
             (&[Some(Some(&interrupted)), None], true),
@@ -212,7 +214,7 @@ pub fn trial() -> Trial {
                 observer.sent(format!("{PING} -- binds: []"));
                 finished.iter().for_each(|error| observer.finished(*error));
             }
-            if observer.is_tested() != is_tested {
+            if observer.is_in_checkout_test() != is_in_checkout_test {
                 return Err(format!("{sent:?}").into());
             }
         }

@@ -10,7 +10,7 @@ use std::{
 use test_server::Server;
 
 use crate::{
-    healthy,
+    healthy_sessions,
     history::{History, Report},
     run::Settings,
     schedule::Fault,
@@ -35,14 +35,14 @@ impl Summary {
         let Settings { seed, processes, threads, tasks, leaders, connections, .. } = self.settings;
         let reports = &self.history.reports;
         let ran = reports.iter().filter(|report| report.outcome.ran()).count();
-        let in_turn = reports.iter().filter(|report| report.in_turn && report.outcome.ran()).count();
+        let via_lock_pool = reports.iter().filter(|report| report.via_lock_pool && report.outcome.ran()).count();
         let by_guard = reports.iter().filter(|report| report.by_guard && report.outcome.ran()).count();
         let outcomes = tally(reports.iter().map(|report| format!("{:?}", report.outcome)));
         let faults = self.faults.iter().map(|(fault, count)| (fault.to_string(), *count)).collect();
         let waited = |report: &Report| report.waited;
         let longest = || reports.iter().map(waited).max().unwrap_or_default().as_secs_f64();
-        let over = |report: &Report| report.timeout.map(|timeout| report.waited.saturating_sub(timeout));
-        let beyond = || reports.iter().filter_map(over).max().unwrap_or_default().as_secs_f64();
+        let overrun = |report: &Report| report.timeout.map(|timeout| report.waited.saturating_sub(timeout));
+        let worst_overrun = || reports.iter().filter_map(overrun).max().unwrap_or_default().as_secs_f64();
         let is_healthy_killed = |violation: &&Violation| violation.kind == Kind::HealthyKilled;
         println!("server      {} {}", server.product(), server.version());
         println!("seed        {seed}");
@@ -51,20 +51,20 @@ impl Summary {
         );
         println!("sections    {}, of which {ran} came to run", reports.len());
         list(&outcomes);
-        println!("{:>18}  without an end: their process was killed", self.cut_short());
-        println!("async       {} of those that ran", self.that_ran(threads..threads + tasks));
-        println!("leaders     {} of those that ran", self.that_ran(threads + tasks..u8::MAX));
-        println!("in turn     {in_turn} of those that ran, {} of them by hand-off", self.hand_offs);
+        println!("{:>18}  without an end: their process was killed", self.count_unreported());
+        println!("async       {} of those that ran", self.count_ran_on(threads..threads + tasks));
+        println!("leaders     {} of those that ran", self.count_ran_on(threads + tasks..u8::MAX));
+        println!("in turn     {via_lock_pool} of those that ran, {} of them by hand-off", self.hand_offs);
         println!("by guard    {by_guard} of those that ran");
         println!("permits     {}", self.permits());
-        println!("waits       {:.3} s the longest, at most {:.3} s beyond the timeout", longest(), beyond());
+        println!("waits       {:.3} s the longest, at most {:.3} s beyond the timeout", longest(), worst_overrun());
         println!("events      {}, and {} updates", self.history.events.len(), self.history.writes.len());
         println!("faults      {}", self.faults.values().sum::<usize>());
         list(&faults);
         println!("killed      {} healthy sessions", self.violations.iter().filter(is_healthy_killed).count());
         println!(
             "{:>18}  whose acquire was interrupted at the moment of the grant",
-            healthy::killed_at_grant(&self.history)
+            healthy_sessions::killed_at_grant(&self.history)
         );
         let given_up = &self.history.given_up;
         let longest = given_up.iter().map(|given_up| given_up.free_after).max().unwrap_or_default();
@@ -74,7 +74,7 @@ impl Summary {
         println!("duration    {:.1} s", self.time.as_secs_f64());
     }
 
-    fn that_ran(&self, threads: Range<u8>) -> usize {
+    fn count_ran_on(&self, threads: Range<u8>) -> usize {
         let is_theirs = |report: &&Report| threads.contains(&report.section.thread());
         self.history.reports.iter().filter(is_theirs).filter(|report| report.outcome.ran()).count()
     }
@@ -93,10 +93,10 @@ impl Summary {
     }
 
     /// How many sections have left events, and no report.
-    fn cut_short(&self) -> usize {
-        let told: HashSet<u64> = self.history.reports.iter().map(|report| report.section.0).collect();
+    fn count_unreported(&self) -> usize {
+        let reported: HashSet<u64> = self.history.reports.iter().map(|report| report.section.0).collect();
         let begun: HashSet<u64> = self.history.events.iter().map(|event| event.section).collect();
-        begun.difference(&told).count()
+        begun.difference(&reported).count()
     }
 
     /// Evidence, some of each kind.

@@ -11,20 +11,20 @@ use test_server::Server;
 
 use crate::{
     checker,
-    crew::Crew,
     fault_injector::FaultInjector,
     history::History,
     leaks,
     locking::Locking,
     report::Summary,
-    schedule::{Aim, Means, Schedule},
+    schedule::{FaultSet, Schedule, Target},
+    supervisor::Supervisor,
     tables,
     violation::{Kind, Violation},
-    worker::Orders,
+    worker::WorkerOptions,
 };
 
 /// In a long run, shows that it makes progress.
-const SIGN_OF_LIFE: u32 = 1_000;
+const PROGRESS_INTERVAL: u32 = 1_000;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -41,20 +41,20 @@ pub struct Settings {
     /// It ends when so many sections came to run, and there have been so many faults.
     pub sections: usize,
     pub faults: usize,
-    pub means: Means,
+    pub fault_set: FaultSet,
     /// The mean time between two faults.
-    pub pace: Duration,
+    pub fault_interval: Duration,
     /// From one checkpoint to the next, in faults (or, without a fault injector, in the time of so many).
     pub checkpoint: u32,
-    pub hasty: bool,
+    pub short_timeouts: bool,
     /// A lock that is held for so long while no section runs, has leaked.
-    pub leak: Duration,
+    pub leak_timeout: Duration,
     /// A section of each process succeeds at least this often.
-    pub recovery: Duration,
+    pub recovery_timeout: Duration,
     /// The server has at most this many sessions for each process.
     pub sessions: usize,
     /// Well before that it has come to an end, also on a busy machine.
-    pub limit: Duration,
+    pub time_limit: Duration,
 }
 
 pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Error>> {
@@ -63,25 +63,26 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
     tables::create(&mut conn)?;
     let pid = server.pid().ok_or("the server is not ours to hurt")?;
     let mut fault_injector = FaultInjector::new(conn, pid);
-    let mut crew = Crew::start((0..settings.processes).map(|process| orders(server, settings, process)))?;
+    let mut supervisor =
+        Supervisor::start((0..settings.processes).map(|process| worker_options(server, settings, process)))?;
 
-    inject_faults(settings, &mut fault_injector, &mut crew)?;
+    inject_faults(settings, &mut fault_injector, &mut supervisor)?;
     // If something was found, workers may be gone or hang.
-    if crew.violations.is_empty() {
-        checkpoint(settings, &mut fault_injector, &mut crew)?;
+    if supervisor.violations.is_empty() {
+        checkpoint(settings, &mut fault_injector, &mut supervisor)?;
     }
-    let hand_offs = crew.hand_offs;
-    crew.end();
+    let hand_offs = supervisor.hand_offs;
+    supervisor.end();
 
     let history = History {
-        reports: mem::take(&mut crew.reports),
-        found: mem::take(&mut crew.violations),
-        killed: mem::take(&mut crew.killed),
-        closed: mem::take(&mut crew.closed),
-        gone: mem::take(&mut crew.gone),
-        given_up: mem::take(&mut crew.given_up),
+        reports: mem::take(&mut supervisor.reports),
+        runtime_violations: mem::take(&mut supervisor.violations),
+        killed: mem::take(&mut supervisor.killed),
+        closed: mem::take(&mut supervisor.closed),
+        gone: mem::take(&mut supervisor.gone),
+        given_up: mem::take(&mut supervisor.given_up),
         interrupted: fault_injector.interrupted,
-        ended: fault_injector.ended,
+        killed_by_injector: fault_injector.killed_by_injector,
         kills: fault_injector.kills,
         ..tables::load(&mut fault_injector.conn)?
     };
@@ -97,14 +98,14 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
 }
 
 /// The processes differ in how they come to their connections.
-fn orders(server: &Server, settings: &Settings, process: u8) -> Orders {
+fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOptions {
     let url = if process.is_multiple_of(2) { server.url() } else { server.tcp_url() };
-    let in_turn = match (settings.locking, process % 4) {
+    let lock_pool_threads = match (settings.locking, process % 4) {
         (Locking::Ours, 1 | 2) => settings.threads,
         (Locking::Ours, 3) => settings.threads / 2,
         _ => 0,
     };
-    Orders {
+    WorkerOptions {
         url: url.to_owned(),
         tcp_url: server.tcp_url().to_owned(),
         seed: settings.seed,
@@ -114,10 +115,10 @@ fn orders(server: &Server, settings: &Settings, process: u8) -> Orders {
         tasks: settings.tasks,
         leaders: settings.leaders,
         connections: settings.connections,
-        in_turn,
-        untested: process % 3 == 2,
+        lock_pool_threads,
+        skip_checkout_test: process % 3 == 2,
         locking: settings.locking,
-        hasty: settings.hasty,
+        short_timeouts: settings.short_timeouts,
     }
 }
 
@@ -125,46 +126,54 @@ fn orders(server: &Server, settings: &Settings, process: u8) -> Orders {
 fn inject_faults(
     settings: &Settings,
     fault_injector: &mut FaultInjector,
-    crew: &mut Crew,
+    supervisor: &mut Supervisor,
 ) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
-    let mut schedule = Schedule::new(settings.seed, settings.means, settings.pace);
+    let mut schedule = Schedule::new(settings.seed, settings.fault_set, settings.fault_interval);
     for count in 1.. {
         let planned = schedule.next_fault();
         thread::sleep(planned.after);
-        if settings.means != Means::None {
-            fault_injector.interrupt(planned, crew)?;
+        if settings.fault_set != FaultSet::None {
+            fault_injector.inject(planned, supervisor)?;
         }
-        crew.listen();
-        check_availability(settings, fault_injector, crew)?;
-        if count % settings.checkpoint == 0 && crew.violations.is_empty() && checkpoint(settings, fault_injector, crew)?
+        supervisor.poll();
+        check_availability(settings, fault_injector, supervisor)?;
+        if count % settings.checkpoint == 0
+            && supervisor.violations.is_empty()
+            && checkpoint(settings, fault_injector, supervisor)?
         {
-            crew.go_on();
+            supervisor.resume();
         }
-        if count % SIGN_OF_LIFE == 0 {
-            eprintln!("{count} faults, {} sections so far", crew.ran);
+        if count % PROGRESS_INTERVAL == 0 {
+            eprintln!("{count} faults, {} sections so far", supervisor.ran);
         }
-        let enough = crew.ran >= settings.sections && fault_injector.done() >= settings.faults;
-        if enough || !crew.violations.is_empty() {
+        let enough = supervisor.ran >= settings.sections && fault_injector.done() >= settings.faults;
+        if enough || !supervisor.violations.is_empty() {
             break;
         }
-        if start.elapsed() > settings.limit {
-            let what = format!("after {:?}, only {} sections came to run", settings.limit, crew.ran);
-            crew.violations.push(Violation::new(Kind::NeverWoken, what));
+        if start.elapsed() > settings.time_limit {
+            let what = format!("after {:?}, only {} sections came to run", settings.time_limit, supervisor.ran);
+            supervisor.violations.push(Violation::new(Kind::NeverWoken, what));
         }
     }
     Ok(())
 }
 
-fn check_availability(settings: &Settings, fault_injector: &mut FaultInjector, crew: &mut Crew) -> QueryResult<()> {
-    if let Some(process) = crew.succeeded.iter().position(|last| last.elapsed() > settings.recovery) {
-        let what = format!("no section of process {process} has succeeded for {:?}", settings.recovery);
-        crew.violations.push(Violation::new(Kind::NoRecovery, what));
+fn check_availability(
+    settings: &Settings,
+    fault_injector: &mut FaultInjector,
+    supervisor: &mut Supervisor,
+) -> QueryResult<()> {
+    if let Some(process) = supervisor.succeeded.iter().position(|last| last.elapsed() > settings.recovery_timeout) {
+        let what = format!("no section of process {process} has succeeded for {:?}", settings.recovery_timeout);
+        supervisor.violations.push(Violation::new(Kind::NoRecovery, what));
     }
     let (sessions, limit) =
-        (fault_injector.sessions(Aim::Any, 0)?.len(), settings.sessions * usize::from(settings.processes));
+        (fault_injector.sessions(Target::Any, 0)?.len(), settings.sessions * usize::from(settings.processes));
     if sessions > limit {
-        crew.violations.push(Violation::new(Kind::TooManySessions, format!("{sessions} sessions, more than {limit}")));
+        supervisor
+            .violations
+            .push(Violation::new(Kind::TooManySessions, format!("{sessions} sessions, more than {limit}")));
     }
     Ok(())
 }
@@ -173,16 +182,16 @@ fn check_availability(settings: &Settings, fault_injector: &mut FaultInjector, c
 fn checkpoint(
     settings: &Settings,
     fault_injector: &mut FaultInjector,
-    crew: &mut Crew,
+    supervisor: &mut Supervisor,
 ) -> Result<bool, Box<dyn Error>> {
-    if !crew.pause() {
+    if !supervisor.pause() {
         return Ok(false);
     }
     // Known before the look, so that one which has only just begun is not missed.
-    crew.listen();
-    crew.miss(&fault_injector.sessions(Aim::Any, 0)?);
-    let leaks = leaks::look(&mut fault_injector.conn, settings.leak)?;
+    supervisor.poll();
+    supervisor.record_gone_sessions(&fault_injector.sessions(Target::Any, 0)?);
+    let leaks = leaks::find(&mut fault_injector.conn, settings.leak_timeout)?;
     let none = leaks.is_empty();
-    crew.violations.extend(leaks);
+    supervisor.violations.extend(leaks);
     Ok(none)
 }

@@ -6,12 +6,12 @@ use fastrand::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Fault {
-    KillConnection(Aim),
-    KillQuery(Aim),
+    KillConnection(Target),
+    KillQuery(Target),
     /// Some `KILL QUERY` with pauses, so that each hits another statement of the same session.
-    Burst(Aim),
+    Burst(Target),
     /// `KILL QUERY` so often in a row, to hit a moment that is short.
-    Rain(Aim),
+    Batch(Target),
     /// `KILL QUERY` of the waiters at the very moment when one of them is granted the lock: it may hold the lock then.
     Grant,
     KillWorker,
@@ -21,7 +21,7 @@ pub enum Fault {
 
 /// Which sessions a fault is for. If there is none at the moment, it hits any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Aim {
+pub enum Target {
     Any,
     Busy,
     Waiter,
@@ -29,7 +29,7 @@ pub enum Aim {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Planned {
+pub struct PlannedFault {
     /// After the one before.
     pub after: Duration,
     pub fault: Fault,
@@ -45,7 +45,7 @@ pub struct Planned {
 
 /// What a fault injector may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Means {
+pub enum FaultSet {
     None,
     /// Only `KILL QUERY`, and plenty of it.
     Queries,
@@ -54,19 +54,19 @@ pub enum Means {
 
 pub struct Schedule {
     rng: Rng,
-    means: Means,
+    fault_set: FaultSet,
     /// The mean time between two faults.
-    pace: Duration,
+    fault_interval: Duration,
 }
 
 impl Schedule {
-    pub fn new(seed: u64, means: Means, pace: Duration) -> Self {
-        Self { rng: Rng::with_seed(seed), means, pace }
+    pub fn new(seed: u64, fault_set: FaultSet, fault_interval: Duration) -> Self {
+        Self { rng: Rng::with_seed(seed), fault_set, fault_interval }
     }
 
-    pub fn next_fault(&mut self) -> Planned {
-        Planned {
-            after: self.pace.mul_f64(2.0 * self.rng.f64()),
+    pub fn next_fault(&mut self) -> PlannedFault {
+        PlannedFault {
+            after: self.fault_interval.mul_f64(2.0 * self.rng.f64()),
             fault: self.fault(),
             victim: self.rng.u16(..).into(),
             time: Duration::from_millis(match self.rng.u32(..10) {
@@ -79,15 +79,15 @@ impl Schedule {
     }
 
     fn fault(&mut self) -> Fault {
-        let places = if self.means == Means::All { 0..100 } else { 10..60 };
-        let place = self.rng.u32(places);
-        let aim = [Aim::Any, Aim::Busy, Aim::Waiter, Aim::Holder][self.rng.usize(..4)];
-        match place {
-            0..10 => Fault::KillQuery(aim),
-            10..25 => Fault::Burst(aim),
-            25..40 => Fault::Rain(aim),
+        let range = if self.fault_set == FaultSet::All { 0..100 } else { 10..60 };
+        let roll = self.rng.u32(range);
+        let target = [Target::Any, Target::Busy, Target::Waiter, Target::Holder][self.rng.usize(..4)];
+        match roll {
+            0..10 => Fault::KillQuery(target),
+            10..25 => Fault::Burst(target),
+            25..40 => Fault::Batch(target),
             40..60 => Fault::Grant,
-            60..94 => Fault::KillConnection(aim),
+            60..94 => Fault::KillConnection(target),
             94..96 => Fault::KillWorker,
             96..98 => Fault::StopWorker,
             _ => Fault::StopServer,
@@ -98,10 +98,10 @@ impl Schedule {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::KillConnection(aim) => write!(f, "KILL CONNECTION of {aim}"),
-            Self::KillQuery(aim) => write!(f, "KILL QUERY of {aim}"),
-            Self::Burst(aim) => write!(f, "burst of KILL QUERY on {aim}"),
-            Self::Rain(aim) => write!(f, "rain of KILL QUERY on {aim}"),
+            Self::KillConnection(target) => write!(f, "KILL CONNECTION of {target}"),
+            Self::KillQuery(target) => write!(f, "KILL QUERY of {target}"),
+            Self::Burst(target) => write!(f, "burst of KILL QUERY on {target}"),
+            Self::Batch(target) => write!(f, "rain of KILL QUERY on {target}"),
             Self::Grant => write!(f, "KILL QUERY at the moment of a grant"),
             Self::KillWorker => write!(f, "kill -9 of a worker"),
             Self::StopWorker => write!(f, "SIGSTOP of a worker"),
@@ -110,7 +110,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for Aim {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Any => "any session",

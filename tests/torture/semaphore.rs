@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// So many may share a lock. (Of this crate's, 64 may; an exclusive section would take long.)
-const SHARED: usize = 8;
+const SHARED_SLOTS: usize = 8;
 
-const PAUSE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What is held then.
 pub fn acquire(
@@ -25,8 +25,8 @@ pub fn acquire(
     timeout: Duration,
 ) -> Result<Vec<String>, Outcome> {
     let start = Instant::now();
-    let (mut turnstile, mut slots) = (subject.family().to_vec(), Vec::new());
-    slots.extend(turnstile.drain(1..).take(SHARED));
+    let (mut turnstile, mut slots) = (subject.turnstile_and_slots().to_vec(), Vec::new());
+    slots.extend(turnstile.drain(1..).take(SHARED_SLOTS));
     if let (Locking::OnePermitTooMany, Subject::Permits { .. }) = (locking, subject) {
         slots.push(turnstile[0].replace("#wait", "#more"));
     }
@@ -58,7 +58,7 @@ pub fn acquire(
             }
             return Err(Outcome::Timeout);
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

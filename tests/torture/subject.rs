@@ -80,7 +80,7 @@ impl Subject {
     }
 
     /// Whether both are over the same lock, or one of them.
-    pub fn meets(&self, other: &Self) -> bool {
+    pub fn has_common_lock(&self, other: &Self) -> bool {
         let others = other.shares();
         self.shares().iter().any(|share| others.iter().any(|other| other.name == share.name))
     }
@@ -89,23 +89,23 @@ impl Subject {
     pub fn kinds(&self) -> Vec<&'static str> {
         let mut kinds = match self {
             Self::Locks(names) => names.clone(),
-            Self::Permits { wanted, .. } => vec![kind(&self.family()[1]); *wanted as usize],
-            Self::Shared => vec![kind(&self.family()[1])],
-            Self::Exclusive => self.family().iter().map(|lock| kind(lock)).collect(),
+            Self::Permits { wanted, .. } => vec![kind(&self.turnstile_and_slots()[1]); *wanted as usize],
+            Self::Shared => vec![kind(&self.turnstile_and_slots()[1])],
+            Self::Exclusive => self.turnstile_and_slots().iter().map(|lock| kind(lock)).collect(),
         };
         kinds.sort_unstable();
         kinds
     }
 
     /// The turnstile and the slots behind it. Empty if it is over named locks.
-    pub fn family(&self) -> &'static [String] {
+    pub fn turnstile_and_slots(&self) -> &'static [String] {
         let name = match self {
             Self::Locks(_) => return &[],
             Self::Permits { name, .. } => name,
             Self::Shared | Self::Exclusive => SHARED,
         };
-        let place = FAMILIES.iter().position(|family| family[0].starts_with(name)).expect("one of the families");
-        &FAMILIES[place]
+        let index = LOCK_GROUPS.iter().position(|group| group[0].starts_with(name)).expect("one of the families");
+        &LOCK_GROUPS[index]
     }
 }
 
@@ -113,27 +113,27 @@ impl Subject {
 pub fn kind(lock: &str) -> &str {
     match lock.rsplit_once('#') {
         None | Some((_, "wait")) => lock,
-        Some((family, _)) => family,
+        Some((prefix, _)) => prefix,
     }
 }
 
-static FAMILIES: LazyLock<Vec<Vec<String>>> = LazyLock::new(|| {
-    let permits = PERMITS.map(|(name, count)| family(&format!("{name}:permit"), count));
-    permits.into_iter().chain([family(&format!("{SHARED}:shared"), SharedLock::MAX_SHARED)]).collect()
+static LOCK_GROUPS: LazyLock<Vec<Vec<String>>> = LazyLock::new(|| {
+    let permits = PERMITS.map(|(name, count)| lock_names(&format!("{name}:permit"), count));
+    permits.into_iter().chain([lock_names(&format!("{SHARED}:shared"), SharedLock::MAX_SHARED)]).collect()
 });
 
-fn family(name: &str, count: u32) -> Vec<String> {
+fn lock_names(name: &str, count: u32) -> Vec<String> {
     let slots = (1..=count).map(|slot| format!("{name}#{slot}"));
     iter::once(format!("{name}#wait")).chain(slots).collect()
 }
 
 /// Every lock of the server that a section may hold.
 pub fn all_locks() -> impl Iterator<Item = &'static str> {
-    NAMES.into_iter().chain(FAMILIES.iter().flatten().map(String::as_str))
+    NAMES.into_iter().chain(LOCK_GROUPS.iter().flatten().map(String::as_str))
 }
 
 /// Those that are held often.
 pub fn busy_locks() -> Vec<&'static str> {
-    let busiest = |family: &'static Vec<String>| family.iter().take(4).map(String::as_str);
-    NAMES.into_iter().chain(FAMILIES.iter().flat_map(busiest)).collect()
+    let busiest = |group: &'static Vec<String>| group.iter().take(4).map(String::as_str);
+    NAMES.into_iter().chain(LOCK_GROUPS.iter().flat_map(busiest)).collect()
 }

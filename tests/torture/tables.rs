@@ -20,7 +20,7 @@ pub const NAMES: [&str; 5] = ["torture:a", "torture:b", "torture:c", "torture:d"
 
 /// Who leads. Nobody else takes this lock; sections are over the [others](SECTIONS).
 pub const LEADER: &str = "torture:leader";
-pub const SECTIONS: usize = NAMES.len() - 1;
+pub const SECTION_LOCKS: usize = NAMES.len() - 1;
 
 /// As this crate ships it.
 const FENCES: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");

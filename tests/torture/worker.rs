@@ -17,10 +17,10 @@ use crate::{
     control::Control,
     held_locks::check_held_locks,
     leaders,
-    locking::{Locking, Locks, Place},
+    locking::{Locking, Locks, SectionMode},
     manager::Manager,
     message::Message,
-    performer::Performer,
+    runner::SectionRunner,
     tasks::Tasks,
     violation::{Kind, Violation},
     workload::{Plan, Planner},
@@ -28,7 +28,7 @@ use crate::{
 
 /// What the parent wants of a worker: its command line.
 #[derive(Debug, Clone, Parser)]
-pub struct Orders {
+pub struct WorkerOptions {
     #[arg(long)]
     pub url: String,
     #[arg(long)]
@@ -49,109 +49,111 @@ pub struct Orders {
     pub connections: u32,
     /// So many of the threads take their sections through a `NamedLockPool`.
     #[arg(long)]
-    pub in_turn: u8,
+    pub lock_pool_threads: u8,
     /// Leave out the pool's test at check-out.
     #[arg(long)]
-    pub untested: bool,
+    pub skip_checkout_test: bool,
     #[arg(long)]
     pub locking: Locking,
     /// Only short timeouts.
     #[arg(long)]
-    pub hasty: bool,
+    pub short_timeouts: bool,
 }
 
 /// A section, or the wait for a connection, that takes longer has hung, also on a busy machine.
-pub const HANGS: Duration = Duration::from_secs(5 * 60);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-pub fn run(orders: &Orders) {
+pub fn run(options: &WorkerOptions) {
     // A parent that is killed while this process is stopped could not end it otherwise.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
 
     let pool = Pool::builder()
-        .max_size(orders.connections)
-        .connection_timeout(2 * HANGS)
-        .test_on_check_out(!orders.untested)
+        .max_size(options.connections)
+        .connection_timeout(2 * HANG_TIMEOUT)
+        .test_on_check_out(!options.skip_checkout_test)
         .idle_timeout(None)
         .max_lifetime(None)
         .error_handler(Box::new(diesel::r2d2::NopErrorHandler))
-        .build(Manager::new(&orders.url))
+        .build(Manager::new(&options.url))
         .expect("a pool");
-    let locks = NamedLockPool::builder(pool).event_handler(Box::new(Teller));
+    let locks = NamedLockPool::builder(pool).event_handler(Box::new(HandOffReporter));
     // In every other process.
-    let locks = if orders.process % 2 == 1 { locks.group_confirmation() } else { locks }.build();
-    let workers = usize::from(orders.threads + orders.tasks + orders.leaders);
-    let (control, watch) = (Control::new(workers), Watch::new(workers));
-    let tasks = (orders.tasks > 0).then(|| Tasks::new(orders));
+    let locks = if options.process % 2 == 1 { locks.group_confirmation() } else { locks }.build();
+    let workers = usize::from(options.threads + options.tasks + options.leaders);
+    let (control, watchdog) = (Control::new(workers), Watchdog::new(workers));
+    let tasks = (options.tasks > 0).then(|| Tasks::new(options));
     thread::scope(|scope| {
-        for thread in 0..orders.threads {
-            let (locks, control, watch) = (&locks, &control, &watch);
-            scope.spawn(move || run_sections(orders, thread, locks, control, watch));
+        for thread in 0..options.threads {
+            let (locks, control, watchdog) = (&locks, &control, &watchdog);
+            scope.spawn(move || run_sections(options, thread, locks, control, watchdog));
         }
-        for (tasks, task) in tasks.iter().flat_map(|tasks| (0..orders.tasks).map(move |task| (tasks, task))) {
-            let (control, watch) = (&control, &watch);
-            scope.spawn(move || tasks.run_sections(orders, orders.threads + task, control, watch));
+        for (tasks, task) in tasks.iter().flat_map(|tasks| (0..options.tasks).map(move |task| (tasks, task))) {
+            let (control, watchdog) = (&control, &watchdog);
+            scope.spawn(move || tasks.run_sections(options, options.threads + task, control, watchdog));
         }
-        for leader in 0..orders.leaders {
-            let (control, watch, thread) = (&control, &watch, orders.threads + orders.tasks + leader);
-            scope.spawn(move || leaders::lead(orders, thread, control, watch));
+        for leader in 0..options.leaders {
+            let (control, watchdog, thread) = (&control, &watchdog, options.threads + options.tasks + leader);
+            scope.spawn(move || leaders::lead(options, thread, control, watchdog));
         }
-        scope.spawn(|| watch.look(orders, &control));
+        scope.spawn(|| watchdog.exit_on_hang(options, &control));
         // Here, so that the end of the input is noticed whatever the threads do.
-        control.obey_input();
+        control.read_commands();
     });
     wait_until_connected(locks.pool());
 }
 
 /// What OpenSSL cleans up at the end of a process crashes a thread of the pool that is connecting.
 fn wait_until_connected(pool: &Pool<Manager>) {
-    const BOUND: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     let start = Instant::now();
-    while pool.state().connections < pool.max_size() && start.elapsed() < BOUND {
+    while pool.state().connections < pool.max_size() && start.elapsed() < TIMEOUT {
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 #[derive(Debug)]
-pub struct Teller;
+pub struct HandOffReporter;
 
-impl HandleLockEvent for Teller {
+impl HandleLockEvent for HandOffReporter {
     fn handle_handed_off(&self, _: HandedOffEvent<'_>) {
         Message::HandedOff.send();
     }
 }
 
-fn run_sections(orders: &Orders, thread: u8, locks: &Locks, control: &Control, watch: &Watch) {
-    let Orders { process, life, locking, .. } = *orders;
-    let in_turn = (thread < orders.in_turn).then_some(locks);
-    let performer = Performer { process, life, thread, locking, locks: in_turn };
-    let mut planner = Planner::new(orders, thread);
-    while control.may_go_on() {
+fn run_sections(options: &WorkerOptions, thread: u8, locks: &Locks, control: &Control, watchdog: &Watchdog) {
+    let WorkerOptions { process, life, locking, .. } = *options;
+    let lock_pool = (thread < options.lock_pool_threads).then_some(locks);
+    let runner = SectionRunner { process, life, thread, locking, locks: lock_pool };
+    let mut planner = Planner::new(options, thread);
+    while control.wait_while_paused() {
         let plan = planner.next_plan();
-        watch.begin(thread, plan.number);
-        match (in_turn, plan.guarded) {
-            (Some(locks), None) => performer.perform_all(Place::InTurn(locks), &plan, None),
-            (Some(locks), Some(guarded)) => performer.perform_all(Place::OwnedInTurn(locks, guarded), &plan, None),
-            (None, _) => on_a_connection(locks.pool(), performer, &plan),
+        watchdog.begin(thread, plan.number);
+        match (lock_pool, plan.guarded) {
+            (Some(locks), None) => runner.run_plan_catching_panic(SectionMode::PoolClosure(locks), &plan, None),
+            (Some(locks), Some(guarded)) => {
+                runner.run_plan_catching_panic(SectionMode::PoolGuard(locks, guarded), &plan, None)
+            }
+            (None, _) => run_on_checked_out_connection(locks.pool(), runner, &plan),
         }
-        watch.end(thread);
+        watchdog.end(thread);
         planner.pause().into_iter().for_each(thread::sleep);
     }
 }
 
-fn on_a_connection(pool: &Pool<Manager>, performer: Performer<'_>, plan: &Plan) {
+fn run_on_checked_out_connection(pool: &Pool<Manager>, runner: SectionRunner<'_>, plan: &Plan) {
     match pool.get() {
         Ok(mut conn) => {
-            let connection = check_held_locks(&mut conn, &[], performer);
-            let place = match plan.guarded {
-                Some(guarded) if performer.locking == Locking::Ours => Place::Owned(conn, guarded),
-                _ => Place::On(&mut conn),
+            let connection = check_held_locks(&mut conn, &[], runner);
+            let mode = match plan.guarded {
+                Some(guarded) if runner.locking == Locking::Ours => SectionMode::Guard(conn, guarded),
+                _ => SectionMode::Closure(&mut conn),
             };
-            performer.perform_all(place, plan, connection);
+            runner.run_plan_catching_panic(mode, plan, connection);
         }
         Err(error) => {
-            let Performer { process, life, .. } = performer;
+            let SectionRunner { process, life, .. } = runner;
             let what = format!("process {process} (life {life}) got no connection: {error}");
             Message::Violation(Violation::new(Kind::NeverWoken, what)).send();
         }
@@ -159,18 +161,18 @@ fn on_a_connection(pool: &Pool<Manager>, performer: Performer<'_>, plan: &Plan) 
 }
 
 /// Since when each thread has been at its section.
-pub struct Watch {
+pub struct Watchdog {
     start: Instant,
     /// Milliseconds after `start`; 0: at none.
-    since: Vec<AtomicU64>,
+    started_at: Vec<AtomicU64>,
     numbers: Mutex<Vec<u32>>,
 }
 
-impl Watch {
+impl Watchdog {
     fn new(threads: usize) -> Self {
         Self {
             start: Instant::now(),
-            since: (0..threads).map(|_| AtomicU64::new(0)).collect(),
+            started_at: (0..threads).map(|_| AtomicU64::new(0)).collect(),
             numbers: Mutex::new(vec![0; threads]),
         }
     }
@@ -181,25 +183,25 @@ impl Watch {
 
     pub fn begin(&self, thread: u8, number: u32) {
         self.numbers.lock().unwrap()[usize::from(thread)] = number;
-        self.since[usize::from(thread)].store(self.now(), Ordering::Relaxed);
+        self.started_at[usize::from(thread)].store(self.now(), Ordering::Relaxed);
     }
 
     pub fn end(&self, thread: u8) {
-        self.since[usize::from(thread)].store(0, Ordering::Relaxed);
+        self.started_at[usize::from(thread)].store(0, Ordering::Relaxed);
     }
 
     /// Ends the process when a thread hangs: nothing else could end it.
-    fn look(&self, orders: &Orders, control: &Control) {
+    fn exit_on_hang(&self, options: &WorkerOptions, control: &Control) {
         while control.is_running() {
             thread::sleep(Duration::from_millis(100));
-            let hangs = |since: &AtomicU64| {
-                let since = since.load(Ordering::Relaxed);
-                since > 0 && u128::from(self.now() - since) > HANGS.as_millis()
+            let hangs = |started_at: &AtomicU64| {
+                let started_at = started_at.load(Ordering::Relaxed);
+                started_at > 0 && u128::from(self.now() - started_at) > HANG_TIMEOUT.as_millis()
             };
-            if let Some(thread) = self.since.iter().position(hangs) {
+            if let Some(thread) = self.started_at.iter().position(hangs) {
                 let number = self.numbers.lock().unwrap()[thread];
-                let id = crate::history::SectionId::new(orders.process, orders.life, thread as u8, number);
-                let what = format!("{id} did not come to an end in {HANGS:?}");
+                let id = crate::history::SectionId::new(options.process, options.life, thread as u8, number);
+                let what = format!("{id} did not come to an end in {HANG_TIMEOUT:?}");
                 Message::Violation(Violation::new(Kind::NeverWoken, what)).send();
                 std::process::exit(1);
             }

@@ -6,8 +6,8 @@ use fastrand::Rng;
 
 use crate::{
     subject::{PERMITS, Subject, capacity},
-    tables::{NAMES, SECTIONS},
-    worker::Orders,
+    tables::{NAMES, SECTION_LOCKS},
+    worker::WorkerOptions,
 };
 
 /// One section, with what happens inside.
@@ -23,15 +23,15 @@ pub struct Plan {
     /// The work opens a transaction, or a savepoint, and leaves it open.
     pub leaves_open: bool,
     /// Between reading and writing.
-    pub dawdle: Option<Duration>,
+    pub delay: Option<Duration>,
     pub end: End,
     pub inner: Option<Box<Plan>>,
     /// A panic of the inner section ends there.
-    pub catches: bool,
+    pub catches_inner_panic: bool,
     /// It is inside of another section over one of its locks.
-    pub within: bool,
+    pub nested_in_same_lock: bool,
     /// It is inside of another section, and queues for a connection of its own, if its thread queues at all.
-    pub apart: bool,
+    pub own_connection: bool,
     /// A thread runs it by a guard instead of a closure.
     pub guarded: Option<Guarded>,
 }
@@ -45,21 +45,21 @@ pub struct Guarded {
 
 /// How a task comes to its section, and what becomes of its future.
 #[derive(Debug, Clone, Copy)]
-pub struct Manner {
+pub struct TaskPlan {
     /// On a connection of deadpool instead of bb8.
     pub deadpool: bool,
     /// Through a `NamedLockPool`.
-    pub in_turn: bool,
+    pub via_lock_pool: bool,
     /// By a guard instead of a closure.
     pub guard: bool,
-    pub dropped: Option<Moment>,
+    pub dropped: Option<DropPoint>,
     /// It is dropped outside a runtime.
-    pub outside: bool,
+    pub drop_outside_runtime: bool,
 }
 
 /// When a future is dropped.
 #[derive(Debug, Clone, Copy)]
-pub enum Moment {
+pub enum DropPoint {
     /// As it waits for the so-manieth time, from 0.
     Wait(u32),
     After(Duration),
@@ -77,26 +77,31 @@ pub struct Planner {
     rng: Rng,
     number: u32,
     /// No timeout is longer than this, and none is endless.
-    hasty: bool,
+    short_timeouts: bool,
     /// So many of a hundred sections are over permits, or over a lock that is shared or exclusive.
     over_permits: u32,
 }
 
-const HASTY: Duration = Duration::from_millis(300);
-const BRIEF: Duration = Duration::from_millis(20);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+const INNER_PERMIT_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl Planner {
-    pub fn new(orders: &Orders, thread: u8) -> Self {
-        let Orders { seed, process, life, locking, hasty, .. } = *orders;
+    pub fn new(options: &WorkerOptions, thread: u8) -> Self {
+        let WorkerOptions { seed, process, life, locking, short_timeouts, .. } = *options;
         // Spread, so that neighbours draw different numbers.
-        let own = (u64::from(process) << 32 | u64::from(life) << 16 | u64::from(thread)).wrapping_add(1);
-        let over_permits = if locking.is_of_permits() { 90 } else { 25 };
-        Self { rng: Rng::with_seed(seed ^ own.wrapping_mul(0x9e37_79b9_7f4a_7c15)), number: 0, hasty, over_permits }
+        let thread_key = (u64::from(process) << 32 | u64::from(life) << 16 | u64::from(thread)).wrapping_add(1);
+        let over_permits = if locking.is_permit_bug() { 90 } else { 25 };
+        Self {
+            rng: Rng::with_seed(seed ^ thread_key.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            number: 0,
+            short_timeouts,
+            over_permits,
+        }
     }
 
     pub fn next_plan(&mut self) -> Plan {
         let subject = match self.chance(self.over_permits) {
-            true => self.family(),
+            true => self.permits_or_shared_lock(),
             false if self.chance(80) => Subject::Locks(vec![self.lock()]),
             false => Subject::Locks(self.several()),
         };
@@ -108,14 +113,15 @@ impl Planner {
         plan
     }
 
-    pub fn next_manner(&mut self) -> Manner {
-        let (deadpool, in_turn, guard, outside) = (self.chance(50), self.chance(50), self.chance(30), self.chance(25));
+    pub fn next_task_plan(&mut self) -> TaskPlan {
+        let (deadpool, via_lock_pool, guard, drop_outside_runtime) =
+            (self.chance(50), self.chance(50), self.chance(30), self.chance(25));
         let dropped = match self.rng.u32(..100) {
-            0..12 => Some(Moment::Wait(self.rng.u32(..30))),
-            12..20 => Some(Moment::After(Duration::from_micros(self.rng.u64(..20_000)))),
+            0..12 => Some(DropPoint::Wait(self.rng.u32(..30))),
+            12..20 => Some(DropPoint::After(Duration::from_micros(self.rng.u64(..20_000)))),
             _ => None,
         };
-        Manner { deadpool, in_turn, guard, dropped, outside }
+        TaskPlan { deadpool, via_lock_pool, guard, dropped, drop_outside_runtime }
     }
 
     /// Now and then, a thread does something else between two sections.
@@ -126,7 +132,7 @@ impl Planner {
     fn section_over(&mut self, subject: Subject) -> Plan {
         self.number += 1;
         // Otherwise those that need not be alone would hardly ever meet.
-        let lasts = !matches!(subject, Subject::Locks(_)) || self.chance(40);
+        let has_delay = !matches!(subject, Subject::Locks(_)) || self.chance(40);
         Plan {
             number: self.number,
             subject,
@@ -134,16 +140,16 @@ impl Planner {
             reentrant: self.chance(10),
             transaction: self.chance(40),
             leaves_open: self.chance(6),
-            dawdle: lasts.then(|| Duration::from_micros(self.rng.u64(..1_500))),
+            delay: has_delay.then(|| Duration::from_micros(self.rng.u64(..1_500))),
             end: match self.rng.u32(..100) {
                 0..8 => End::Err,
                 8..16 => End::Panic,
                 _ => End::Ok,
             },
             inner: None,
-            catches: self.chance(50),
-            within: false,
-            apart: false,
+            catches_inner_panic: self.chance(50),
+            nested_in_same_lock: false,
+            own_connection: false,
             guarded: None,
         }
     }
@@ -152,7 +158,7 @@ impl Planner {
     /// transaction, only a re-entrant one over locks that are already held runs.
     fn inner_of(&mut self, outer: &Plan) -> Plan {
         let subject = match (self.rng.u32(..4), &outer.subject) {
-            (0, _) => self.family(),
+            (0, _) => self.permits_or_shared_lock(),
             (1, subject) => subject.clone(),
             (2, Subject::Permits { name, .. }) => self.permits(name),
             (2, Subject::Shared | Subject::Exclusive) => self.shared_or_exclusive(),
@@ -168,16 +174,19 @@ impl Planner {
         };
         let mut plan = self.section_over(subject);
         plan.reentrant = self.chance(80);
-        plan.within = plan.subject.meets(&outer.subject);
+        plan.nested_in_same_lock = plan.subject.has_common_lock(&outer.subject);
         // Who waits for a lock whose guard is elsewhere waits for its timeout.
-        plan.apart = self.chance(20) && !(outer.guarded.is_some() && plan.within);
-        if plan.apart {
+        plan.own_connection = self.chance(20) && !(outer.guarded.is_some() && plan.nested_in_same_lock);
+        if plan.own_connection {
             // Others may be in the same place, with all connections among them.
-            plan.timeout = plan.timeout.map(|timeout| timeout.clamp(Duration::from_millis(1), HASTY)).or(Some(HASTY));
+            plan.timeout = plan
+                .timeout
+                .map(|timeout| timeout.clamp(Duration::from_millis(1), SHORT_TIMEOUT))
+                .or(Some(SHORT_TIMEOUT));
         }
         // The server finds no deadlock in which a session waits for a permit: it lasts for so long.
         if !matches!(plan.subject, Subject::Locks(_)) {
-            plan.timeout = Some(plan.timeout.map_or(BRIEF, |timeout| timeout.min(BRIEF)));
+            plan.timeout = Some(plan.timeout.map_or(INNER_PERMIT_TIMEOUT, |timeout| timeout.min(INNER_PERMIT_TIMEOUT)));
         }
         plan
     }
@@ -195,17 +204,21 @@ impl Planner {
             45..90 => Some(Duration::from_secs(self.rng.u64(1..=2))),
             _ => None,
         };
-        if self.hasty { Some(timeout.map_or(HASTY, |timeout| timeout.min(HASTY))) } else { timeout }
+        if self.short_timeouts {
+            Some(timeout.map_or(SHORT_TIMEOUT, |timeout| timeout.min(SHORT_TIMEOUT)))
+        } else {
+            timeout
+        }
     }
 
     fn lock(&mut self) -> &'static str {
         // The first is the busiest.
-        NAMES[self.rng.usize(..SECTIONS).min(self.rng.usize(..SECTIONS))]
+        NAMES[self.rng.usize(..SECTION_LOCKS).min(self.rng.usize(..SECTION_LOCKS))]
     }
 
-    fn family(&mut self) -> Subject {
+    fn permits_or_shared_lock(&mut self) -> Subject {
         match self.rng.usize(..=PERMITS.len()) {
-            place if place < PERMITS.len() => self.permits(PERMITS[place].0),
+            index if index < PERMITS.len() => self.permits(PERMITS[index].0),
             _ => self.shared_or_exclusive(),
         }
     }
@@ -220,7 +233,7 @@ impl Planner {
     }
 
     fn several(&mut self) -> Vec<&'static str> {
-        let mut locks = NAMES[..SECTIONS].to_vec();
+        let mut locks = NAMES[..SECTION_LOCKS].to_vec();
         self.rng.shuffle(&mut locks);
         locks.truncate(self.rng.usize(2..=3));
         locks

@@ -21,33 +21,42 @@ pub async fn measure(server: &Server) -> Vec<Figure> {
     };
     let token = draw(conn).await.expect("a token");
     AnsiTransactionManager::begin_transaction(conn).await.expect("BEGIN");
-    let check = counted(conn, async |conn| Ok(fence::check(conn, NAME, token).await?)).await;
+    let check = count_round_trips(conn, async |conn| Ok(fence::check(conn, NAME, token).await?)).await;
     AnsiTransactionManager::commit_transaction(conn).await.expect("COMMIT");
     let [often, warm] = [job("often").at_most_every(Duration::from_micros(1)), job("warm")].map(SingletonJob::from);
     let counts = [
-        ("a section", counted(conn, async |conn| LOCK.run(conn, async |_| Ok(())).await).await),
-        ("a locked transaction", counted(conn, async |conn| LOCK.run_transaction(conn, async |_| Ok(())).await).await),
-        ("a section that draws a fencing token", counted(conn, draw).await),
+        ("a section", count_round_trips(conn, async |conn| LOCK.run(conn, async |_| Ok(())).await).await),
+        (
+            "a locked transaction",
+            count_round_trips(conn, async |conn| LOCK.run_transaction(conn, async |_| Ok(())).await).await,
+        ),
+        ("a section that draws a fencing token", count_round_trips(conn, draw).await),
         ("`fence::check`", check),
-        ("a job with a ledger that runs", counted(conn, async |conn| often.run(conn, async |_| Ok(())).await).await),
-        ("the same when it is not due", counted(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await),
+        (
+            "a job with a ledger that runs",
+            count_round_trips(conn, async |conn| often.run(conn, async |_| Ok(())).await).await,
+        ),
+        (
+            "the same when it is not due",
+            count_round_trips(conn, async |conn| warm.run(conn, async |_| Ok(())).await).await,
+        ),
     ];
     counts.map(|(title, count)| Figure::new("Round trips, async", server, title, &[count.into()], "")).into()
 }
 
-async fn counted<T>(
+async fn count_round_trips<T>(
     conn: &mut AsyncMysqlConnection,
     work: impl AsyncFn(&mut AsyncMysqlConnection) -> QueryResult<T>,
 ) -> u32 {
     let mut least = u32::MAX;
     for _ in 0..5 {
-        let (first, second) = (sent(conn).await, sent(conn).await);
+        let (first, second) = (statement_counts(conn).await, statement_counts(conn).await);
         work(conn).await.expect("a call");
-        least = least.min(sent(conn).await - second - (second - first));
+        least = least.min(statement_counts(conn).await - second - (second - first));
     }
     least
 }
 
-async fn sent(conn: &mut AsyncMysqlConnection) -> u32 {
+async fn statement_counts(conn: &mut AsyncMysqlConnection) -> u32 {
     sum(sql_query(COUNTERS).load(conn).await.expect("counters"))
 }

@@ -6,17 +6,17 @@ use std::{fs, process, time::Instant};
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The microseconds that a process has used, and the children that it has waited for.
-pub fn micros_of(pid: u32) -> f64 {
+pub fn cpu_micros_of(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a process");
     parse(&stat).expect("a line as in proc(5)").ticks / TICKS_PER_SECOND * 1e6
 }
 
-pub struct Watch {
+pub struct LoadMeter {
     ticks: f64,
     start: Instant,
 }
 
-impl Watch {
+impl LoadMeter {
     pub fn start() -> Self {
         Self { ticks: ticks_of_others(), start: Instant::now() }
     }
@@ -50,7 +50,7 @@ fn ticks_of_others() -> f64 {
         ours.extend(children);
     }
     processes.retain(|process| !ours.contains(&process.pid));
-    processes.iter().map(|process| process.ticks).sum::<f64>() + stolen()
+    processes.iter().map(|process| process.ticks).sum::<f64>() + steal_ticks()
 }
 
 /// `None` for what is no process, or none any more.
@@ -61,7 +61,7 @@ fn parse(stat: &str) -> Option<Process> {
     Some(Process { pid: head.split(' ').next()?.parse().ok()?, parent: fields[1].parse().ok()?, ticks })
 }
 
-fn stolen() -> f64 {
+fn steal_ticks() -> f64 {
     let stat = fs::read_to_string("/proc/stat").expect("/proc/stat");
     stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0)
 }

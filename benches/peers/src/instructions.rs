@@ -29,7 +29,7 @@ const PARTS: [(Origin, &str); 6] = [
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     let figure = |Contender { title, .. }| {
-        let instructions = of_a_section(title, server.url());
+        let instructions = instructions_per_section(title, server.url());
         let parts = PARTS.map(|(origin, name)| (name, instructions.get(&origin).copied().unwrap_or(0.0)));
         Figure::new("Client instructions per section", &server, title, &[instructions.values().sum()], "").parts(parts)
     };
@@ -42,7 +42,7 @@ fn contenders(url: &str) -> impl Iterator<Item = Contender> {
     [bare, ours, bare_async, ours_async].into_iter()
 }
 
-fn of_a_section(title: &str, database_url: &str) -> Instructions {
+fn instructions_per_section(title: &str, database_url: &str) -> Instructions {
     let count = |sections: u64| callgrind::count(&["repeat", title, &sections.to_string()], database_url);
     let few = count(FEW);
     let per_section = |(origin, many): (Origin, f64)| {

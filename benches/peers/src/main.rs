@@ -56,7 +56,7 @@ fn main() {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
         ["repeat", title, count] => instructions::repeat(title, count.parse().expect("a number of sections")),
-        ["share", url] => processes::share(url),
+        ["share", url] => processes::run_client(url),
         [wanted] => run(wanted),
         _ => panic!("which case? {:?}", CASES.map(|(name, _)| name)),
     }
@@ -65,7 +65,7 @@ fn main() {
 fn run(wanted: &str) {
     let case = CASES.iter().find(|(name, _)| *name == wanted);
     let (_, measure) = case.unwrap_or_else(|| panic!("no case {wanted}: {:?}", CASES.map(|(name, _)| name)));
-    let watch = cpu::Watch::start();
+    let load_meter = cpu::LoadMeter::start();
     let figures = measure();
-    println!("{}", serde_json::json!({ "figures": figures, "others": watch.others() }));
+    println!("{}", serde_json::json!({ "figures": figures, "others": load_meter.others() }));
 }

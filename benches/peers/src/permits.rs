@@ -23,20 +23,23 @@ const SESSIONS: usize = 100;
 const PERMITS: u32 = 3;
 const WORK: Duration = Duration::from_millis(5);
 const TIME: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks of those that are not told.
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 type Section = fn(&mut MysqlConnection);
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     prepare(&server);
-    let permits =
-        [("`Permits`", permit as Section), ("a counter, `FOR UPDATE`", counted), ("rows, `SKIP LOCKED`", row)];
+    let permits = [
+        ("`Permits`", permit as Section),
+        ("a counter, `FOR UPDATE`", counter_semaphore),
+        ("rows, `SKIP LOCKED`", row_semaphore),
+    ];
     let runs = |sections: &[Section]| [(); 3].map(|()| Run::of(&server, sections));
     let rows = |table, title: &str, runs: &[Run; 3], sessions: Range<usize>| {
-        let throughput = runs.each_ref().map(|run| run.a_second(sessions.clone()));
+        let throughput = runs.each_ref().map(|run| run.per_second(sessions.clone()));
         let wait = runs.each_ref().map(|run| run.p99_millis(sessions.clone()));
         [
             Figure::new(table, &server, title, &throughput, "/s"),
@@ -80,7 +83,7 @@ fn exclusive(conn: &mut MysqlConnection) {
 }
 
 fn locked(conn: &mut MysqlConnection, lock: diesel_named_lock::NamedLock) {
-    let section = lock.timeout(PATIENCE).run(conn, |_| {
+    let section = lock.timeout(LOCK_TIMEOUT).run(conn, |_| {
         work();
         Ok::<_, NamedLockError>(())
     });
@@ -88,15 +91,15 @@ fn locked(conn: &mut MysqlConnection, lock: diesel_named_lock::NamedLock) {
 }
 
 thread_local! {
-    static BEGAN: std::cell::Cell<Option<Instant>> = const { std::cell::Cell::new(None) };
+    static WORK_STARTED_AT: std::cell::Cell<Option<Instant>> = const { std::cell::Cell::new(None) };
 }
 
 fn work() {
-    BEGAN.set(Some(Instant::now()));
+    WORK_STARTED_AT.set(Some(Instant::now()));
     thread::sleep(WORK);
 }
 
-fn counted(conn: &mut MysqlConnection) {
+fn counter_semaphore(conn: &mut MysqlConnection) {
     let acquire = |conn: &mut MysqlConnection| {
         conn.transaction(|conn| {
             let held: i32 = select(sql::<Integer>("(SELECT held FROM permits_held FOR UPDATE)")).get_result(conn)?;
@@ -107,14 +110,14 @@ fn counted(conn: &mut MysqlConnection) {
         })
     };
     while !acquire(conn).expect("a response") {
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
     work();
     sql_query("UPDATE permits_held SET held = held - 1").execute(conn).expect("a release");
 }
 
 /// The row is locked until the transaction ends.
-fn row(conn: &mut MysqlConnection) {
+fn row_semaphore(conn: &mut MysqlConnection) {
     loop {
         conn.batch_execute("BEGIN").expect("a transaction");
         let locked =
@@ -126,7 +129,7 @@ fn row(conn: &mut MysqlConnection) {
         if locked > 0 {
             return;
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -146,9 +149,9 @@ impl Run {
         let session = |section: Section, conn: &mut MysqlConnection| {
             let mut waits = Vec::new();
             while !is_over.load(Ordering::Relaxed) {
-                let asked = Instant::now();
+                let requested_at = Instant::now();
                 section(conn);
-                waits.push(BEGAN.take().expect("the work") - asked);
+                waits.push(WORK_STARTED_AT.take().expect("the work") - requested_at);
             }
             waits
         };
@@ -166,7 +169,7 @@ impl Run {
         Self { waits, took: start.elapsed() }
     }
 
-    fn a_second(&self, sessions: Range<usize>) -> f64 {
+    fn per_second(&self, sessions: Range<usize>) -> f64 {
         self.waits[sessions].iter().map(Vec::len).sum::<usize>() as f64 / self.took.as_secs_f64()
     }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 
 const NAME: &str = "bench:processes";
-const PATIENCE: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const THREADS: usize = 8;
 const TIME: Duration = Duration::from_secs(1);
 
@@ -36,15 +36,15 @@ pub fn measure() -> Vec<Figure> {
 fn round(server: &Server) -> (f64, f64) {
     let mut processes = [(); 2].map(|()| Process::start(server.url()));
     processes.iter_mut().for_each(|process| assert_eq!(process.line(), "ready"));
-    processes.iter_mut().for_each(|process| process.go.write_all(b"go\n").expect("a process that listens"));
-    let [(first, first_wait), (second, second_wait)] = processes.each_mut().map(Process::served);
+    processes.iter_mut().for_each(|process| process.input.write_all(b"go\n").expect("a process that listens"));
+    let [(first, first_wait), (second, second_wait)] = processes.each_mut().map(Process::read_results);
     (100.0 * first.min(second) / (first + second), first_wait.max(second_wait))
 }
 
 struct Process {
     child: Child,
-    go: ChildStdin,
-    told: BufReader<ChildStdout>,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
 }
 
 impl Process {
@@ -56,18 +56,18 @@ impl Process {
             .stdout(Stdio::piped())
             .spawn()
             .expect("another process");
-        let (go, told) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-        Self { child, go, told: BufReader::new(told) }
+        let (input, output) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
+        Self { child, input, output: BufReader::new(output) }
     }
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        self.told.read_line(&mut line).expect("a line");
+        self.output.read_line(&mut line).expect("a line");
         line.trim_end().to_owned()
     }
 
     /// How many sections it had, and the longest wait in milliseconds.
-    fn served(&mut self) -> (f64, f64) {
+    fn read_results(&mut self) -> (f64, f64) {
         let line = self.line();
         assert!(self.child.wait().expect("a child of ours").success());
         let (sections, wait) = line.split_once(' ').expect("two figures");
@@ -76,7 +76,7 @@ impl Process {
 }
 
 /// One of the processes.
-pub fn share(url: &str) {
+pub fn run_client(url: &str) {
     let locks = NamedLockPool::new(pool(url, 4));
     println!("ready");
     stdin().read_line(&mut String::new()).expect("the word to go");
@@ -84,12 +84,12 @@ pub fn share(url: &str) {
     let start = Instant::now();
     let run = || {
         while start.elapsed() < TIME {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let section = |conn: &mut _| {
-                longest_wait.fetch_max(asked.elapsed().as_micros() as u64, Ordering::Relaxed);
+                longest_wait.fetch_max(requested_at.elapsed().as_micros() as u64, Ordering::Relaxed);
                 work(conn)
             };
-            locks.with_named_lock(NAME, PATIENCE, section).expect("a section");
+            locks.with_named_lock(NAME, LOCK_TIMEOUT, section).expect("a section");
             sections.fetch_add(1, Ordering::Relaxed);
         }
     };

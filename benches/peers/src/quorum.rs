@@ -14,7 +14,7 @@ use test_server::{Product, Server};
 use crate::{
     contenders::Contender,
     figure::{Figure, time},
-    slow_network::in_front_of,
+    slow_network::start_proxy,
 };
 
 static LOCK: NamedLock = NamedLock::from_static("bench:quorum");
@@ -23,9 +23,9 @@ type Manager = ConnectionManager<MysqlConnection>;
 
 pub fn measure() -> Vec<Figure> {
     let servers = [(); 3].map(|()| Server::start(Product::wanted()).expect("a private server"));
-    let near = servers.each_ref().map(|server| server.url().to_owned());
-    let far = servers.each_ref().map(in_front_of);
-    let tables = [("Quorum, Unix sockets", near), ("Quorum, 1 ms a round trip", far)];
+    let socket_urls = servers.each_ref().map(|server| server.url().to_owned());
+    let delayed_urls = servers.each_ref().map(start_proxy);
+    let tables = [("Quorum, Unix sockets", socket_urls), ("Quorum, 1 ms a round trip", delayed_urls)];
     tables
         .iter()
         .flat_map(|(table, urls)| {

@@ -13,7 +13,7 @@ use test_server::{Product, Server};
 use crate::{
     async_round_trips,
     figure::Figure,
-    several::{all_of, together},
+    several::{all_of, run_empty_section},
     transaction,
 };
 
@@ -30,12 +30,12 @@ pub fn measure() -> Vec<Figure> {
 
     let mut figures = Vec::new();
     let mut count = |title: &str, work: &dyn Fn(&mut MysqlConnection)| {
-        let value = counted(&mut conn, work);
+        let value = count_round_trips(&mut conn, work);
         figures.push(Figure::new("Round trips, blocking", &server, title, &[value], ""));
     };
     count("a section", &section);
     count("a section that returns `Err`", &|conn| not_found(conn));
-    for (title, run) in transaction::WAYS {
+    for (title, run) in transaction::VARIANTS {
         count(title, &|conn| run(conn, |_| Ok(())).expect("a transaction"));
     }
     count("a section that draws a fencing token", &|conn| _ = fenced(conn));
@@ -45,11 +45,12 @@ pub fn measure() -> Vec<Figure> {
     count("the same when it is not due", &|conn| assert!(!run_job(conn, "warm")));
     count("its status", &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
     for number in [10, 100] {
-        count(&format!("`all_of`, {number} names"), &|conn| together(conn, &all_of(number)));
+        count(&format!("`all_of`, {number} names"), &|conn| run_empty_section(conn, &all_of(number)));
     }
     let token = fenced(&mut conn);
-    let check =
-        |conn: &mut _| QueryResult::Ok(counted(conn, &|conn| fence::check(conn, NAME, token).expect("a check")));
+    let check = |conn: &mut _| {
+        QueryResult::Ok(count_round_trips(conn, &|conn| fence::check(conn, NAME, token).expect("a check")))
+    };
     let check = conn.transaction(check).expect("a transaction");
     figures.push(Figure::new("Round trips, blocking", &server, "`fence::check`", &[check], ""));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -99,7 +100,7 @@ fn run_often(conn: &mut MysqlConnection) {
 
 /// The least of some times: the first prepares, and what is left of a timeout has a statement of its own on a busy
 /// machine.
-fn counted(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
+fn count_round_trips(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
     let count = |_| {
         let first = statement_counts(conn);
         let second = statement_counts(conn);

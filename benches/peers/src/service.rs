@@ -17,8 +17,8 @@ use tokio::runtime;
 
 use crate::{
     figure::{Figure, compare},
-    slow_network::in_front_of,
-    threads::PATIENCE,
+    slow_network::start_proxy,
+    threads::LOCK_TIMEOUT,
 };
 
 const NAME: &str = "bench:service";
@@ -36,7 +36,7 @@ const TABLES: [(&str, u32, bool); 4] = [
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
-    let url = in_front_of(&server);
+    let url = start_proxy(&server);
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (mut times, mut connections) = (Vec::new(), Vec::new());
     for (table, tasks, tests_checkouts) in TABLES {
@@ -58,33 +58,46 @@ pub fn measure() -> Vec<Figure> {
 
 /// Returns the rounds and the number of connections, each in the order of [`ROWS`].
 async fn serve(url: &str, tasks: u32, tests_checkouts: bool) -> (Vec<Vec<f64>>, [u32; 3]) {
-    let [beside_peer, plain, queued] = [(); 3].map(|()| {
+    let [peer_query_pool, plain, queued] = [(); 3].map(|()| {
         // Otherwise the driver would move to the Unix socket, and bypass the delay.
         let manager = AsyncDieselConnectionManager::new(format!("{url}?prefer_socket=false"));
         Pool::<AsyncMysqlConnection>::builder().test_on_check_out(tests_checkouts).build_unchecked(manager)
     });
     let locks = NamedLockPool::new(queued.clone());
     let options = MySqlPoolOptions::new().test_before_acquire(tests_checkouts);
-    let of_peer = options.connect(&format!("{url}?ssl-mode=disabled")).await.expect("a pool");
-    let lock = MySqlLockProvider::builder().pool(of_peer.clone()).build().await.expect("a provider").create_lock(NAME);
+    let peer_lock_pool = options.connect(&format!("{url}?ssl-mode=disabled")).await.expect("a pool");
+    let lock =
+        MySqlLockProvider::builder().pool(peer_lock_pool.clone()).build().await.expect("a provider").create_lock(NAME);
 
     let by_peer = async || {
-        let held = lock.acquire(Some(PATIENCE)).await.expect("the lock");
-        let result = query(&mut beside_peer.get().await.expect("a connection")).await;
+        let held = lock.acquire(Some(LOCK_TIMEOUT)).await.expect("the lock");
+        let result = query(&mut peer_query_pool.get().await.expect("a connection")).await;
         held.release().await.expect("the release");
         result
     };
     let by_checkout = async || {
-        plain.get().await.expect("a connection").with_named_lock(NAME, PATIENCE, async |conn| query(conn).await).await
+        plain
+            .get()
+            .await
+            .expect("a connection")
+            .with_named_lock(NAME, LOCK_TIMEOUT, async |conn| query(conn).await)
+            .await
     };
-    let by_queue = async || locks.with_named_lock(NAME, PATIENCE, async |conn| query(conn).await).await;
+    let by_queue = async || locks.with_named_lock(NAME, LOCK_TIMEOUT, async |conn| query(conn).await).await;
     let mut rounds = Vec::new();
     for _ in 0..=ROUNDS {
         rounds.push(vec![time(tasks, &by_peer).await, time(tasks, &by_checkout).await, time(tasks, &by_queue).await]);
     }
     // The first round opens the connections.
     rounds.remove(0);
-    (rounds, [of_peer.size() + beside_peer.state().connections, plain.state().connections, queued.state().connections])
+    (
+        rounds,
+        [
+            peer_lock_pool.size() + peer_query_pool.state().connections,
+            plain.state().connections,
+            queued.state().connections,
+        ],
+    )
 }
 
 async fn query(conn: &mut AsyncMysqlConnection) -> QueryResult<i32> {

@@ -18,8 +18,8 @@ pub fn measure() -> Vec<Figure> {
     let [mut first, mut second] = [(); 2].map(|()| MysqlConnection::establish(server.url()).expect("a connection"));
     let (lock, names) = (all_of(10), names(10));
     let mut contenders = [
-        Contender::new("nested sections", move || one_by_one(&mut first, &names)),
-        Contender::new("`all_of`", move || together(&mut second, &lock)),
+        Contender::new("nested sections", move || run_nested_sections(&mut first, &names)),
+        Contender::new("`all_of`", move || run_empty_section(&mut second, &lock)),
     ];
     time("Ten locks, uncontended", &server, &mut contenders)
 }
@@ -32,14 +32,14 @@ pub fn all_of(count: usize) -> NamedLock {
     NamedLock::all_of(names(count)).expect("names").timeout(TIMEOUT)
 }
 
-pub fn together(conn: &mut MysqlConnection, lock: &NamedLock) {
+pub fn run_empty_section(conn: &mut MysqlConnection, lock: &NamedLock) {
     lock.run(conn, |_| Ok::<_, NamedLockError>(())).expect("a section");
 }
 
-fn one_by_one(conn: &mut MysqlConnection, names: &[LockName]) {
+fn run_nested_sections(conn: &mut MysqlConnection, names: &[LockName]) {
     if let [first, others @ ..] = names {
         let inner = |conn: &mut _| {
-            one_by_one(conn, others);
+            run_nested_sections(conn, others);
             Ok::<_, NamedLockError>(())
         };
         conn.with_named_lock(first, TIMEOUT, inner).expect("a section");

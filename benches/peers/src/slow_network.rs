@@ -12,10 +12,10 @@ use test_server::Server;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
 /// How late the kernel wakes a thread that sleeps (`prctl(2)`, `PR_SET_TIMERSLACK`), and some more until it runs.
-const LATE: Duration = Duration::from_micros(60);
+const WAKE_UP_DELAY: Duration = Duration::from_micros(60);
 
 /// The server's URL behind such a network, which lasts as long as this process.
-pub fn in_front_of(server: &Server) -> String {
+pub fn start_proxy(server: &Server) -> String {
     let upstream = server.tcp_url().split(['@', '/']).nth(3).expect("an address in the server's URL");
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
     let url = server.tcp_url().replace(upstream, &listener.local_addr().expect("an address").to_string());
@@ -28,7 +28,7 @@ pub fn in_front_of(server: &Server) -> String {
             }
             let clone = |stream: &TcpStream| stream.try_clone().expect("a second handle");
             for (from, to) in [(clone(&client), clone(&server)), (server, client)] {
-                thread::spawn(move || carry(from, to, ROUND_TRIP / 2 - LATE));
+                thread::spawn(move || forward(from, to, ROUND_TRIP / 2 - WAKE_UP_DELAY));
             }
         }
     });
@@ -36,7 +36,7 @@ pub fn in_front_of(server: &Server) -> String {
 }
 
 /// A client and its server take turns, so nothing else arrives while this sleeps.
-fn carry(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
     let mut buffer = [0; 16 * 1024];
     while let Ok(size @ 1..) = from.read(&mut buffer) {
         thread::sleep(delay);

@@ -16,7 +16,7 @@ use diesel_named_lock::{NamedLockError, NamedLockExt, pool::NamedLockPool};
 use test_server::{Product, Server};
 
 use crate::{
-    cpu::micros_of,
+    cpu::cpu_micros_of,
     figure::{Figure, compare},
     slow_network,
 };
@@ -24,39 +24,43 @@ use crate::{
 pub type Manager = ConnectionManager<MysqlConnection>;
 
 const NAME: &str = "bench:threads";
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const THREADS: u32 = 16;
 pub const ROUNDS: usize = 15;
 pub const ROUND: Duration = Duration::from_millis(250);
 
 /// The ways, in the order of their figures.
-const WAYS: [&str; 3] =
+const VARIANTS: [&str; 3] =
     ["a pooled connection per thread", "`NamedLockPool`", "`NamedLockPool` with `group_confirmation`"];
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
     let tables = [
         ("16 threads, one lock, one `SELECT`", server.url().to_owned()),
-        ("The same, 1 ms a round trip", slow_network::in_front_of(&server)),
+        ("The same, 1 ms a round trip", slow_network::start_proxy(&server)),
     ];
-    let rows = || WAYS.into_iter().zip(0..);
-    tables.iter().flat_map(|(table, url)| compare(table, &server, rows(), &side_by_side(&server, url), "/s")).collect()
+    let rows = || VARIANTS.into_iter().zip(0..);
+    tables
+        .iter()
+        .flat_map(|(table, url)| compare(table, &server, rows(), &measure_rounds(&server, url), "/s"))
+        .collect()
 }
 
-fn side_by_side(server: &Server, url: &str) -> Vec<Vec<f64>> {
+fn measure_rounds(server: &Server, url: &str) -> Vec<Vec<f64>> {
     let plain_pool = pool(url, THREADS);
     let locks = NamedLockPool::new(pool(url, THREADS));
     let grouped = NamedLockPool::builder(pool(url, THREADS)).group_confirmation().build();
-    let plain = || plain_pool.get().expect("a connection").with_named_lock(NAME, PATIENCE, work).expect("a section");
-    let pooled = || locks.with_named_lock(NAME, PATIENCE, work).expect("a section");
-    let faster = || grouped.with_named_lock(NAME, PATIENCE, work).expect("a section");
+    let plain =
+        || plain_pool.get().expect("a connection").with_named_lock(NAME, LOCK_TIMEOUT, work).expect("a section");
+    let pooled = || locks.with_named_lock(NAME, LOCK_TIMEOUT, work).expect("a section");
+    let group_confirmed = || grouped.with_named_lock(NAME, LOCK_TIMEOUT, work).expect("a section");
     assert_one_connection_for_all(&locks, server);
 
     let round = |_| {
         vec![
-            turns(THREADS, ROUND, server, plain).a_second,
-            turns(THREADS, ROUND, server, pooled).a_second,
-            turns(THREADS, ROUND, server, faster).a_second,
+            run_threads(THREADS, ROUND, server, plain).per_second,
+            run_threads(THREADS, ROUND, server, pooled).per_second,
+            run_threads(THREADS, ROUND, server, group_confirmed).per_second,
         ]
     };
     (0..ROUNDS).map(round).collect()
@@ -72,14 +76,14 @@ pub fn work(conn: &mut PooledConnection<Manager>) -> Result<(), NamedLockError> 
 }
 
 /// Sections of many threads together.
-pub struct Turns {
-    pub a_second: f64,
+pub struct Throughput {
+    pub per_second: f64,
     /// What each took of the processors, in client and server.
-    pub micros: f64,
+    pub cpu_micros: f64,
 }
 
-pub fn turns(threads: u32, time: Duration, server: &Server, section: impl Fn() + Sync) -> Turns {
-    let used = || micros_of(std::process::id()) + micros_of(server.pid().expect("a private server"));
+pub fn run_threads(threads: u32, time: Duration, server: &Server, section: impl Fn() + Sync) -> Throughput {
+    let used = || cpu_micros_of(std::process::id()) + cpu_micros_of(server.pid().expect("a private server"));
     let before = used();
     let start = Instant::now();
     let run = || {
@@ -95,19 +99,19 @@ pub fn turns(threads: u32, time: Duration, server: &Server, section: impl Fn() +
         threads.into_iter().map(|thread| thread.join().expect("no panic")).sum()
     });
     let sections = f64::from(sections);
-    Turns { a_second: sections / start.elapsed().as_secs_f64(), micros: (used() - before) / sections }
+    Throughput { per_second: sections / start.elapsed().as_secs_f64(), cpu_micros: (used() - before) / sections }
 }
 
 /// Whoever looks at the pool from inside a section sees its own connection in use, and at most one of those who wait.
 fn assert_one_connection_for_all(locks: &NamedLockPool<Manager>, server: &Server) {
     let most = AtomicU32::new(0);
-    turns(THREADS, ROUND, server, || {
-        let look = |conn: &mut _| {
+    run_threads(THREADS, ROUND, server, || {
+        let record_usage = |conn: &mut _| {
             let state = locks.pool().state();
             most.fetch_max(state.connections - state.idle_connections, Ordering::Relaxed);
             work(conn)
         };
-        locks.with_named_lock(NAME, PATIENCE, look).expect("a section");
+        locks.with_named_lock(NAME, LOCK_TIMEOUT, record_usage).expect("a section");
     });
     let most = most.into_inner();
     assert!(most <= 2, "{most} connections in use for one lock");

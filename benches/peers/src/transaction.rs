@@ -6,14 +6,14 @@ use test_server::{Product, Server};
 
 use crate::{
     figure::{Figure, compare},
-    slow_network::in_front_of,
-    threads::{Manager, PATIENCE, ROUND, ROUNDS, turns},
+    slow_network::start_proxy,
+    threads::{LOCK_TIMEOUT, Manager, ROUND, ROUNDS, run_threads},
 };
 
 const NAME: &str = "bench:transaction";
 const CLIENTS: u32 = 4;
 
-static PREPARED: NamedLock = NamedLock::from_static(NAME).timeout(PATIENCE).prepared_transaction();
+static PREPARED: NamedLock = NamedLock::from_static(NAME).timeout(LOCK_TIMEOUT).prepared_transaction();
 
 diesel::table! {
     counters {
@@ -25,27 +25,27 @@ diesel::table! {
 type Work = fn(&mut MysqlConnection) -> Result<(), NamedLockError>;
 type Transaction = fn(&mut MysqlConnection, Work) -> Result<(), NamedLockError>;
 
-pub const WAYS: [(&str, Transaction); 3] = [
+pub const VARIANTS: [(&str, Transaction); 3] = [
     ("`with_named_lock` around Diesel's `transaction`", |conn, work| {
-        conn.with_named_lock(NAME, PATIENCE, |conn| conn.transaction(work))
+        conn.with_named_lock(NAME, LOCK_TIMEOUT, |conn| conn.transaction(work))
     }),
-    ("`with_named_lock_transaction`", |conn, work| conn.with_named_lock_transaction(NAME, PATIENCE, work)),
+    ("`with_named_lock_transaction`", |conn, work| conn.with_named_lock_transaction(NAME, LOCK_TIMEOUT, work)),
     ("the same with `prepared_transaction`", |conn, work| PREPARED.run_transaction(conn, work)),
 ];
 
 pub fn measure() -> Vec<Figure> {
     let server = Server::start(Product::wanted()).expect("a private server");
-    let manager = Manager::new(in_front_of(&server));
+    let manager = Manager::new(start_proxy(&server));
     let pool = Pool::builder().max_size(CLIENTS).test_on_check_out(false).build(manager).expect("a pool");
     let conn = || pool.get().expect("a connection");
     let table = "CREATE TABLE counters (id INT PRIMARY KEY, value BIGINT NOT NULL); INSERT INTO counters VALUES (1, 0)";
     conn().batch_execute(table).expect("a table");
 
     let throughput = |(_, run): (_, Transaction)| {
-        turns(CLIENTS, ROUND, &server, || run(&mut conn(), increment).expect("a transaction")).a_second
+        run_threads(CLIENTS, ROUND, &server, || run(&mut conn(), increment).expect("a transaction")).per_second
     };
-    let rounds: Vec<_> = (0..ROUNDS).map(|_| WAYS.map(throughput).into()).collect();
-    let rows = WAYS.iter().map(|(title, _)| *title).zip(0..);
+    let rounds: Vec<_> = (0..ROUNDS).map(|_| VARIANTS.map(throughput).into()).collect();
+    let rows = VARIANTS.iter().map(|(title, _)| *title).zip(0..);
     compare("Locked transaction: 4 clients, one `UPDATE`, 1 ms a round trip", &server, rows, &rounds, "/s")
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::{runtime::Runtime, time::timeout};
 
-use crate::workload::Moment;
+use crate::workload::DropPoint;
 
 pub type Section<'s, T> = Pin<Box<dyn Future<Output = T> + Send + 's>>;
 
@@ -21,29 +21,34 @@ thread_local! {
 }
 
 /// Whether a session is killed from within, or closed, because a future is being dropped on this thread.
-pub fn give_up(session: u64) -> bool {
-    let gives_up = IS_DROPPING.get() || thread::panicking();
-    gives_up && {
+pub fn record_if_dropping(session: u64) -> bool {
+    let is_dropping = IS_DROPPING.get() || thread::panicking();
+    is_dropping && {
         GIVEN_UP.with_borrow_mut(|given_up| given_up.insert(session));
         true
     }
 }
 
 /// The sessions that were given up on this thread since the last time.
-pub fn given_up() -> BTreeSet<u64> {
+pub fn take_given_up() -> BTreeSet<u64> {
     GIVEN_UP.take()
 }
 
 /// Runs a section; `None` if its future was dropped at this moment.
-pub fn run<T>(runtime: &Runtime, mut section: Section<'_, T>, moment: Option<Moment>, outside: bool) -> Option<T> {
+pub fn run<T>(
+    runtime: &Runtime,
+    mut section: Section<'_, T>,
+    drop_point: Option<DropPoint>,
+    drop_outside_runtime: bool,
+) -> Option<T> {
     let ended = runtime.block_on(async {
-        match moment {
+        match drop_point {
             None => Some(section.as_mut().await),
-            Some(Moment::After(time)) => timeout(time, section.as_mut()).await.ok(),
-            Some(Moment::Wait(last)) => until_wait(section.as_mut(), last).await,
+            Some(DropPoint::After(time)) => timeout(time, section.as_mut()).await.ok(),
+            Some(DropPoint::Wait(last)) => until_wait(section.as_mut(), last).await,
         }
     });
-    let _inside = (!outside).then(|| runtime.enter());
+    let _inside = (!drop_outside_runtime).then(|| runtime.enter());
     IS_DROPPING.set(true);
     drop(section);
     IS_DROPPING.set(false);

@@ -1,8 +1,8 @@
 //! The tasks of a worker process: sections on async connections, whose futures are dropped now and then.
 
 pub mod dropping;
-mod performer;
 mod pools;
+mod runner;
 
 use std::thread;
 
@@ -10,13 +10,13 @@ use diesel_named_lock::nonblocking::pool::NamedLockPool;
 use tokio::runtime::Runtime;
 
 use self::{
-    performer::TaskPerformer,
     pools::{Bb8, Deadpool},
+    runner::TaskRunner,
 };
 use crate::{
     control::Control,
-    performer::Performer,
-    worker::{Orders, Teller, Watch},
+    runner::SectionRunner,
+    worker::{HandOffReporter, Watchdog, WorkerOptions},
     workload::Planner,
 };
 
@@ -28,32 +28,32 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    pub fn new(orders: &Orders) -> Self {
+    pub fn new(options: &WorkerOptions) -> Self {
         let runtime = Runtime::new().expect("a runtime");
-        let bb8 = runtime.block_on(pools::bb8(orders));
-        let deadpool = pools::deadpool(orders);
+        let bb8 = runtime.block_on(pools::bb8(options));
+        let deadpool = pools::deadpool(options);
         Self {
-            bb8: NamedLockPool::builder(bb8).event_handler(Box::new(Teller)).build(),
-            deadpool: NamedLockPool::builder(deadpool).event_handler(Box::new(Teller)).build(),
+            bb8: NamedLockPool::builder(bb8).event_handler(Box::new(HandOffReporter)).build(),
+            deadpool: NamedLockPool::builder(deadpool).event_handler(Box::new(HandOffReporter)).build(),
             runtime,
         }
     }
 
     /// Each future is polled, and perhaps dropped, on this thread.
-    pub fn run_sections(&self, orders: &Orders, thread: u8, control: &Control, watch: &Watch) {
-        let Orders { process, life, locking, .. } = *orders;
-        let performer = Performer { process, life, thread, locking, locks: None };
-        let mut planner = Planner::new(orders, thread);
-        while control.may_go_on() {
-            let (plan, manner) = (planner.next_plan(), planner.next_manner());
-            watch.begin(thread, plan.number);
-            let task = TaskPerformer { performer, runtime: &self.runtime, url: &orders.url, plan: &plan, manner };
-            if manner.deadpool {
-                task.perform(&self.deadpool);
+    pub fn run_sections(&self, options: &WorkerOptions, thread: u8, control: &Control, watchdog: &Watchdog) {
+        let WorkerOptions { process, life, locking, .. } = *options;
+        let runner = SectionRunner { process, life, thread, locking, locks: None };
+        let mut planner = Planner::new(options, thread);
+        while control.wait_while_paused() {
+            let (plan, task_plan) = (planner.next_plan(), planner.next_task_plan());
+            watchdog.begin(thread, plan.number);
+            let task = TaskRunner { runner, runtime: &self.runtime, url: &options.url, plan: &plan, task_plan };
+            if task_plan.deadpool {
+                task.run_plan(&self.deadpool);
             } else {
-                task.perform(&self.bb8);
+                task.run_plan(&self.bb8);
             }
-            watch.end(thread);
+            watchdog.end(thread);
             planner.pause().into_iter().for_each(thread::sleep);
         }
     }

@@ -15,7 +15,7 @@ use crate::{
     manager::PING,
     message::Message,
     observer::Observer,
-    worker::{HANGS, Orders},
+    worker::{HANG_TIMEOUT, WorkerOptions},
 };
 
 pub type Bb8 = bb8::Pool<AsyncMysqlConnection>;
@@ -23,7 +23,7 @@ pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
 /// Asks again after an error. No function: its closure would make the futures of callers with any connection not
 /// `Send`.
-macro_rules! until_responded {
+macro_rules! retry_on_error {
     ($query:expr) => {{
         // `KILL` may interrupt so many attempts in a row.
         let mut left = 30;
@@ -36,7 +36,7 @@ macro_rules! until_responded {
         }
     }};
 }
-pub(super) use until_responded;
+pub(super) use retry_on_error;
 
 #[derive(QueryableByName)]
 struct Session {
@@ -44,28 +44,28 @@ struct Session {
     id: u64,
 }
 
-pub async fn bb8(orders: &Orders) -> Bb8 {
-    let builder = bb8::Pool::builder().max_size(orders.connections).connection_timeout(2 * HANGS);
-    builder.idle_timeout(None).max_lifetime(None).build(manager(orders)).await.expect("a pool")
+pub async fn bb8(options: &WorkerOptions) -> Bb8 {
+    let builder = bb8::Pool::builder().max_size(options.connections).connection_timeout(2 * HANG_TIMEOUT);
+    builder.idle_timeout(None).max_lifetime(None).build(manager(options)).await.expect("a pool")
 }
 
-pub fn deadpool(orders: &Orders) -> Deadpool {
-    deadpool::Pool::builder(manager(orders)).max_size(orders.connections as usize).build().expect("a pool")
+pub fn deadpool(options: &WorkerOptions) -> Deadpool {
+    deadpool::Pool::builder(manager(options)).max_size(options.connections as usize).build().expect("a pool")
 }
 
 /// Diesel's own ping, interrupted by `KILL QUERY`, would close a healthy connection.
-fn manager(orders: &Orders) -> AsyncDieselConnectionManager<AsyncMysqlConnection> {
+fn manager(options: &WorkerOptions) -> AsyncDieselConnectionManager<AsyncMysqlConnection> {
     let mut config = ManagerConfig::default();
     config.custom_setup = Box::new(|url| Box::pin(connect(url.to_owned())));
-    config.recycling_method = match orders.untested {
+    config.recycling_method = match options.skip_checkout_test {
         true => RecyclingMethod::Fast,
         false => RecyclingMethod::CustomFunction(Box::new(|conn| Box::pin(ping(conn)))),
     };
-    AsyncDieselConnectionManager::new_with_config(&orders.tcp_url, config)
+    AsyncDieselConnectionManager::new_with_config(&options.tcp_url, config)
 }
 
 async fn connect(url: String) -> ConnectionResult<AsyncMysqlConnection> {
-    until_responded!(try_connect(&url).await)
+    retry_on_error!(try_connect(&url).await)
 }
 
 async fn try_connect(url: &str) -> ConnectionResult<AsyncMysqlConnection> {
@@ -78,5 +78,5 @@ async fn try_connect(url: &str) -> ConnectionResult<AsyncMysqlConnection> {
 }
 
 async fn ping(conn: &mut AsyncMysqlConnection) -> QueryResult<()> {
-    until_responded!(sql_query(PING).execute(conn).await).map(drop)
+    retry_on_error!(sql_query(PING).execute(conn).await).map(drop)
 }

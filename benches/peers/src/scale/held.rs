@@ -5,10 +5,10 @@ use diesel_named_lock::{NamedLockError, NamedLockExt, operator::named_locks};
 use test_server::{Product, Server};
 
 use super::{ROUNDS, TABLE};
-use crate::{cpu::micros_of, figure::Figure, threads::PATIENCE};
+use crate::{cpu::cpu_micros_of, figure::Figure, threads::LOCK_TIMEOUT};
 
 const SIZES: [u32; 2] = [50, 10_000];
-const OF_A_SESSION: usize = 50;
+const LOCKS_PER_SESSION: usize = 50;
 const SECTIONS: u32 = 10_000;
 
 pub fn measure() -> Vec<Figure> {
@@ -20,7 +20,7 @@ pub fn measure() -> Vec<Figure> {
     }
     let mut holders = Vec::new();
     let used = |work: &mut dyn FnMut()| {
-        let used = || micros_of(std::process::id()) + micros_of(server.pid().expect("a private server"));
+        let used = || cpu_micros_of(std::process::id()) + cpu_micros_of(server.pid().expect("a private server"));
         let before = used();
         work();
         used() - before
@@ -42,9 +42,9 @@ pub fn measure() -> Vec<Figure> {
 
 /// Until so many are held, by sessions of fifty each.
 fn hold(server: &Server, holders: &mut Vec<MysqlConnection>, size: u32) {
-    while holders.len() * OF_A_SESSION < size as usize {
-        let first = holders.len() * OF_A_SESSION;
-        let locks = (first..first + OF_A_SESSION).map(|number| format!("GET_LOCK('bench:held:{number}', 0)"));
+    while holders.len() * LOCKS_PER_SESSION < size as usize {
+        let first = holders.len() * LOCKS_PER_SESSION;
+        let locks = (first..first + LOCKS_PER_SESSION).map(|number| format!("GET_LOCK('bench:held:{number}', 0)"));
         let mut conn = MysqlConnection::establish(server.url()).expect("a connection");
         conn.batch_execute(&format!("DO {}", locks.collect::<Vec<_>>().join(", "))).expect("locks");
         holders.push(conn);
@@ -54,7 +54,7 @@ fn hold(server: &Server, holders: &mut Vec<MysqlConnection>, size: u32) {
 /// Of one name after the other.
 fn section(conn: &mut MysqlConnection, number: u32) {
     let name = format!("bench:more:{number}");
-    conn.with_named_lock(name, PATIENCE, |_| Ok::<_, NamedLockError>(())).expect("a section");
+    conn.with_named_lock(name, LOCK_TIMEOUT, |_| Ok::<_, NamedLockError>(())).expect("a section");
 }
 
 fn list(conn: &mut MysqlConnection, size: u32) {

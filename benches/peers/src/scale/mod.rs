@@ -2,7 +2,7 @@
 //! what else the machine does.
 
 mod held;
-mod in_line;
+mod queued_threads;
 mod sessions;
 
 use crate::figure::Figure;
@@ -11,5 +11,5 @@ const TABLE: &str = "CPU time per call at scale";
 const ROUNDS: usize = 3;
 
 pub fn measure() -> Vec<Figure> {
-    [in_line::measure(), sessions::measure(), held::measure()].into_iter().flatten().collect()
+    [queued_threads::measure(), sessions::measure(), held::measure()].into_iter().flatten().collect()
 }

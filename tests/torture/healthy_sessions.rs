@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::{
-    history::{Gone, History, Killed, Outcome, Report},
+    history::{Gone, History, Outcome, Report, SelfKill},
     violation::{Kind, Violation},
 };
 
@@ -12,9 +12,9 @@ const SHOWN: usize = 3;
 
 /// Sessions that nothing but `KILL QUERY` has interrupted, and that were killed from within, or were closed by their
 /// pool.
-pub fn killed(history: &History) -> Vec<Violation> {
-    let reports = reports(history);
-    let of = |connection: u64, what: String| {
+pub fn find_killed(history: &History) -> Vec<Violation> {
+    let reports = reports_by_connection(history);
+    let violation_for = |connection: u64, what: String| {
         let reports = reports.get(&connection).map_or(&[][..], Vec::as_slice);
         let last = &reports[reports.len().saturating_sub(SHOWN)..];
         last.iter().fold(Violation::new(Kind::HealthyKilled, what), Violation::with)
@@ -24,22 +24,22 @@ pub fn killed(history: &History) -> Vec<Violation> {
     };
     let killed: HashSet<u64> = history.killed.iter().map(|killed| killed.connection).collect();
     // A `NamedLockPool` kills the session after a panic, because nobody knows what the closure has left in it.
-    let panicked = history.reports.iter().filter(|report| report.in_turn && report.outcome == Outcome::Panicked);
+    let panicked = history.reports.iter().filter(|report| report.via_lock_pool && report.outcome == Outcome::Panicked);
     let panicked: HashSet<u64> = panicked.filter_map(|report| report.connection).collect();
     // A process may be killed after such a kill, and before it reports the panic.
     let reported: HashSet<u64> = history.reports.iter().map(|report| report.section.0).collect();
-    let cut_short = history.events.iter().filter(|event| !reported.contains(&event.section));
-    let excused: HashSet<u64> = cut_short.map(|event| event.connection).chain(panicked.iter().copied()).collect();
-    let is_needless = |killed: &&Killed| !killed.at_grant && !excused.contains(&killed.connection);
-    let from_within = healthy(history).filter(is_needless).map(|Killed { connection, last, .. }| {
+    let unreported = history.events.iter().filter(|event| !reported.contains(&event.section));
+    let excused: HashSet<u64> = unreported.map(|event| event.connection).chain(panicked.iter().copied()).collect();
+    let is_needless = |killed: &&SelfKill| !killed.at_grant && !excused.contains(&killed.connection);
+    let self_killed = healthy_self_kills(history).filter(is_needless).map(|SelfKill { connection, last, .. }| {
         let what = format!(
             "connection {connection} was killed from within, and {} had interrupted it",
             interrupted(connection)
         );
-        last.iter().fold(of(*connection, what), Violation::with)
+        last.iter().fold(violation_for(*connection, what), Violation::with)
     });
     let given_up: HashSet<u64> = history.given_up.iter().map(|given_up| given_up.connection).collect();
-    let accounted_for = [&history.ended, &killed, &given_up, &panicked];
+    let accounted_for = [&history.killed_by_injector, &killed, &given_up, &panicked];
     let is_accounted_for = |id: &u64| accounted_for.iter().any(|known| known.contains(id));
     let is_closed = |gone: &&Gone| !is_accounted_for(&gone.connection);
     let closed = history.gone.iter().filter(is_closed).map(|Gone { connection, process, life }| {
@@ -48,14 +48,14 @@ pub fn killed(history: &History) -> Vec<Violation> {
             "connection {connection} of process {process} (life {life}) is gone, and {interrupted} had interrupted it"
         );
         let closed = history.closed.iter().filter(|closed| closed.connection == *connection);
-        closed.flat_map(|closed| &closed.last).fold(of(*connection, what), Violation::with)
+        closed.flat_map(|closed| &closed.last).fold(violation_for(*connection, what), Violation::with)
     });
-    from_within.chain(closed).collect()
+    self_killed.chain(closed).collect()
 }
 
 /// How many of them were interrupted at the moment of a grant: the one exception.
 pub fn killed_at_grant(history: &History) -> usize {
-    healthy(history).filter(|killed| killed.at_grant).count()
+    healthy_self_kills(history).filter(|killed| killed.at_grant).count()
 }
 
 /// Then an outer section may have lost its lock.
@@ -63,11 +63,11 @@ pub fn was_killed_at_grant(history: &History, connection: u64) -> bool {
     history.killed.iter().any(|killed| killed.connection == connection && killed.at_grant)
 }
 
-fn healthy(history: &History) -> impl Iterator<Item = &Killed> {
-    history.killed.iter().filter(|killed| !history.ended.contains(&killed.connection))
+fn healthy_self_kills(history: &History) -> impl Iterator<Item = &SelfKill> {
+    history.killed.iter().filter(|killed| !history.killed_by_injector.contains(&killed.connection))
 }
 
-fn reports(history: &History) -> HashMap<u64, Vec<&Report>> {
+fn reports_by_connection(history: &History) -> HashMap<u64, Vec<&Report>> {
     let mut reports: HashMap<u64, Vec<&Report>> = HashMap::new();
     for report in &history.reports {
         report.connection.into_iter().for_each(|connection| reports.entry(connection).or_default().push(report));

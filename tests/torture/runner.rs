@@ -12,7 +12,7 @@ use diesel::connection::{AnsiTransactionManager, TransactionManager};
 use crate::{
     held_locks::check_held_locks,
     history::{Outcome, Report, SectionId},
-    locking::{self, Conn, Locking, Locks, Order, Place, Verdict, WorkError},
+    locking::{self, Conn, LockRequest, Locking, Locks, SectionMode, SectionResult, WorkError},
     message::Message,
     tables::{insert_event, read_counter, write_counter},
     violation::{Kind, Violation},
@@ -21,7 +21,7 @@ use crate::{
 
 /// One thread of a worker.
 #[derive(Debug, Clone, Copy)]
-pub struct Performer<'l> {
+pub struct SectionRunner<'l> {
     pub process: u8,
     pub life: u16,
     pub thread: u8,
@@ -31,9 +31,9 @@ pub struct Performer<'l> {
 }
 
 /// What a work panics with that is to panic. Unlike `panic!`, this prints nothing.
-pub struct Chosen;
+pub struct PlannedPanic;
 
-impl Performer<'_> {
+impl SectionRunner<'_> {
     pub fn section_id(self, number: u32) -> SectionId {
         SectionId::new(self.process, self.life, self.thread, number)
     }
@@ -41,27 +41,38 @@ impl Performer<'_> {
     /// Runs a section and what is inside of it. `connection` is its session, if known.
     ///
     /// Panics on if the inner section was to panic: through the outer one.
-    pub fn perform(self, place: Place<'_>, plan: &Plan, mut connection: Option<u64>) {
+    pub fn run_plan(self, mode: SectionMode<'_>, plan: &Plan, mut connection: Option<u64>) {
         let (begun, mut waited) = (Instant::now(), None);
-        let in_turn = matches!(place, Place::InTurn(_) | Place::OwnedInTurn(..));
-        let by_guard = matches!(place, Place::Owned(..) | Place::OwnedInTurn(..));
+        let via_lock_pool = matches!(mode, SectionMode::PoolClosure(_) | SectionMode::PoolGuard(..));
+        let by_guard = matches!(mode, SectionMode::Guard(..) | SectionMode::PoolGuard(..));
         let mut work = |conn: &mut Conn| {
             waited.get_or_insert_with(|| begun.elapsed());
-            if in_turn {
+            if via_lock_pool {
                 connection = check_held_locks(conn, &plan.subject.kinds(), self);
             }
             self.work(conn, plan, connection)
         };
         let (timeout, reentrant, transaction) = (plan.timeout, plan.reentrant, plan.transaction);
-        let order = Order { subject: plan.subject.clone(), timeout, reentrant, transaction };
-        let section = || locking::section(self.locking, place, &order, &mut work);
+        let request = LockRequest { subject: plan.subject.clone(), timeout, reentrant, transaction };
+        let section = || locking::section(self.locking, mode, &request, &mut work);
         let outcome = catch_unwind(AssertUnwindSafe(section));
         let waited = waited.unwrap_or_else(|| begun.elapsed());
-        let panicked = Verdict { outcome: Outcome::Panicked, alone: false };
-        let Verdict { outcome: told, alone } = *outcome.as_ref().unwrap_or(&panicked);
-        let (section, updates, within) = (self.section_id(plan.number), plan.subject.counters().len(), plan.within);
-        let report =
-            Report { section, connection, in_turn, by_guard, updates, timeout, waited, outcome: told, alone, within };
+        let panicked = SectionResult { outcome: Outcome::Panicked, alone: false };
+        let SectionResult { outcome: reported, alone } = *outcome.as_ref().unwrap_or(&panicked);
+        let (section, updates, nested_in_same_lock) =
+            (self.section_id(plan.number), plan.subject.counters().len(), plan.nested_in_same_lock);
+        let report = Report {
+            section,
+            connection,
+            via_lock_pool,
+            by_guard,
+            updates,
+            timeout,
+            waited,
+            outcome: reported,
+            alone,
+            nested_in_same_lock,
+        };
         Message::Section(report).send();
         if let Err(panic) = outcome {
             resume_unwind(panic);
@@ -77,36 +88,36 @@ impl Performer<'_> {
             AnsiTransactionManager::begin_transaction(&mut **conn)?;
         }
         let read = counters.iter().map(|name| read_counter(conn, name)).collect::<Result<Vec<_>, _>>()?;
-        plan.dawdle.into_iter().for_each(thread::sleep);
+        plan.delay.into_iter().for_each(thread::sleep);
         for (name, value) in counters.iter().zip(read) {
             write_counter(conn, name, section, value + 1)?;
         }
         // Only now, for it may be over the same counters.
         if let Some(inner) = &plan.inner {
-            let (place, connection) = match self.locks {
-                Some(locks) if inner.apart => (Place::InTurn(locks), None),
-                _ => (Place::On(conn), connection),
+            let (mode, connection) = match self.locks {
+                Some(locks) if inner.own_connection => (SectionMode::PoolClosure(locks), None),
+                _ => (SectionMode::Closure(conn), connection),
             };
-            let perform = if plan.catches { Self::perform_all } else { Self::perform };
-            perform(self, place, inner, connection);
+            let run_plan = if plan.catches_inner_panic { Self::run_plan_catching_panic } else { Self::run_plan };
+            run_plan(self, mode, inner, connection);
         }
         shares.iter().try_for_each(|share| insert_event(conn, section, *share, "leave"))?;
         match plan.end {
             End::Ok => Ok(()),
-            End::Err => Err(WorkError::Chosen),
-            End::Panic => resume_unwind(Box::new(Chosen)),
+            End::Err => Err(WorkError::Planned),
+            End::Panic => resume_unwind(Box::new(PlannedPanic)),
         }
     }
 
     /// Runs a section, and takes the panics that were to be.
-    pub fn perform_all(self, place: Place<'_>, plan: &Plan, connection: Option<u64>) {
-        let performed = catch_unwind(AssertUnwindSafe(|| self.perform(place, plan, connection)));
-        performed.unwrap_or_else(|panic| self.judge(plan, &*panic));
+    pub fn run_plan_catching_panic(self, mode: SectionMode<'_>, plan: &Plan, connection: Option<u64>) {
+        let result = catch_unwind(AssertUnwindSafe(|| self.run_plan(mode, plan, connection)));
+        result.unwrap_or_else(|panic| self.report_unplanned_panic(plan, &*panic));
     }
 
     /// No other panic than one that was to be.
-    pub fn judge(self, plan: &Plan, panic: &(dyn Any + Send)) {
-        if !panic.is::<Chosen>() {
+    pub fn report_unplanned_panic(self, plan: &Plan, panic: &(dyn Any + Send)) {
+        if !panic.is::<PlannedPanic>() {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default();
             let what = format!("{} panicked: {text}", self.section_id(plan.number));

@@ -14,19 +14,19 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     WORKER, control,
-    history::{Closed, GivenUp, Gone, Killed, Outcome, Report},
-    message::{Message, word},
+    history::{Closed, GivenUp, Gone, Outcome, Report, SelfKill},
+    message::{Message, value_name},
     violation::{Kind, Violation},
-    worker::{HANGS, Orders},
+    worker::{HANG_TIMEOUT, WorkerOptions},
 };
 
 /// More than a worker waits before it says by itself that it hangs.
-const PATIENCE: Duration = HANGS.saturating_add(Duration::from_secs(90));
+const WORKER_TIMEOUT: Duration = HANG_TIMEOUT.saturating_add(Duration::from_secs(90));
 
 /// For the ends of workers that may hang.
-const BRIEF: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT_AFTER_VIOLATION: Duration = Duration::from_secs(5);
 
-pub struct Crew {
+pub struct Supervisor {
     workers: Vec<Worker>,
     inbox: Receiver<(u8, u16, Message)>,
     outbox: Sender<(u8, u16, Message)>,
@@ -39,7 +39,7 @@ pub struct Crew {
     pub violations: Vec<Violation>,
     /// Which process, in which life, has opened which session.
     sessions: HashMap<u64, (u8, u16)>,
-    pub killed: Vec<Killed>,
+    pub killed: Vec<SelfKill>,
     pub closed: Vec<Closed>,
     pub gone: Vec<Gone>,
     pub given_up: Vec<GivenUp>,
@@ -48,16 +48,17 @@ pub struct Crew {
 }
 
 struct Worker {
-    orders: Orders,
+    options: WorkerOptions,
     child: Child,
     input: Option<ChildStdin>,
     reader: Option<JoinHandle<()>>,
 }
 
-impl Crew {
-    pub fn start(orders: impl IntoIterator<Item = Orders>) -> io::Result<Self> {
+impl Supervisor {
+    pub fn start(options: impl IntoIterator<Item = WorkerOptions>) -> io::Result<Self> {
         let (outbox, inbox) = channel();
-        let workers = orders.into_iter().map(|orders| Worker::start(orders, &outbox)).collect::<Result<Vec<_>, _>>()?;
+        let workers =
+            options.into_iter().map(|options| Worker::start(options, &outbox)).collect::<Result<Vec<_>, _>>()?;
         let idle = vec![None; workers.len()];
         Ok(Self {
             succeeded: vec![Instant::now(); workers.len()],
@@ -78,20 +79,20 @@ impl Crew {
     }
 
     /// Takes in what the workers have told, and looks whether they are alive.
-    pub fn listen(&mut self) {
+    pub fn poll(&mut self) {
         while let Ok(message) = self.inbox.try_recv() {
-            self.take(message);
+            self.handle_message(message);
         }
         for worker in &mut self.workers {
             if let Ok(Some(status)) = worker.child.try_wait() {
-                let Orders { process, life, .. } = worker.orders;
+                let WorkerOptions { process, life, .. } = worker.options;
                 let what = format!("process {process} (life {life}) ended by itself: {status}");
                 self.violations.push(Violation::new(Kind::Impossible, what));
             }
         }
     }
 
-    fn take(&mut self, (process, life, message): (u8, u16, Message)) {
+    fn handle_message(&mut self, (process, life, message): (u8, u16, Message)) {
         match message {
             Message::Section(report) => {
                 self.ran += usize::from(report.outcome.ran());
@@ -101,7 +102,7 @@ impl Crew {
                 self.reports.push(report);
             }
             Message::Opened(connection) => drop(self.sessions.insert(connection, (process, life))),
-            Message::Killed(killed) => self.killed.push(killed),
+            Message::SelfKill(killed) => self.killed.push(killed),
             Message::GivenUp(given_up) => self.given_up.push(given_up),
             Message::Closed(closed) => self.closed.push(closed),
             Message::HandedOff => self.hand_offs += 1,
@@ -113,15 +114,18 @@ impl Crew {
     /// Until no worker runs a section and all connections are in their pools. `false` if it does not come to that.
     pub fn pause(&mut self) -> bool {
         self.idle.fill(None);
-        self.workers.iter_mut().for_each(|worker| worker.say(control::PAUSE));
-        let deadline = Instant::now() + PATIENCE;
+        self.workers.iter_mut().for_each(|worker| worker.send_command(control::PAUSE));
+        let deadline = Instant::now() + WORKER_TIMEOUT;
         while let Some(busy) = self.busy() {
             if let Ok(message) = self.inbox.recv_timeout(Duration::from_millis(100)) {
-                self.take(message);
+                self.handle_message(message);
             }
-            self.listen();
+            self.poll();
             if Instant::now() > deadline {
-                self.found(Kind::NeverWoken, format!("process {busy} did not finish its sections within {PATIENCE:?}"));
+                self.add_violation(
+                    Kind::NeverWoken,
+                    format!("process {busy} did not finish its sections within {WORKER_TIMEOUT:?}"),
+                );
             }
             if !self.violations.is_empty() {
                 return false;
@@ -131,12 +135,12 @@ impl Crew {
     }
 
     fn busy(&self) -> Option<u8> {
-        let is_idle = |worker: &&Worker| self.idle[usize::from(worker.orders.process)] == Some(worker.orders.life);
-        self.workers.iter().find(|worker| !is_idle(worker)).map(|worker| worker.orders.process)
+        let is_idle = |worker: &&Worker| self.idle[usize::from(worker.options.process)] == Some(worker.options.life);
+        self.workers.iter().find(|worker| !is_idle(worker)).map(|worker| worker.options.process)
     }
 
-    pub fn go_on(&mut self) {
-        self.workers.iter_mut().for_each(|worker| worker.say(control::GO));
+    pub fn resume(&mut self) {
+        self.workers.iter_mut().for_each(|worker| worker.send_command(control::GO));
     }
 
     /// `kill -9`, and a new one in its place. Its threads' sections have no end.
@@ -144,11 +148,11 @@ impl Crew {
         let victim = victim % self.workers.len();
         let worker = &mut self.workers[victim];
         worker.kill();
-        let orders = Orders { life: worker.orders.life + 1, ..worker.orders.clone() };
-        let Orders { process, life, .. } = worker.orders;
-        *worker = Worker::start(orders, &self.outbox)?;
-        self.listen();
-        self.sessions.retain(|_, of| *of != (process, life));
+        let options = WorkerOptions { life: worker.options.life + 1, ..worker.options.clone() };
+        let WorkerOptions { process, life, .. } = worker.options;
+        *worker = Worker::start(options, &self.outbox)?;
+        self.poll();
+        self.sessions.retain(|_, owner| *owner != (process, life));
         Ok(())
     }
 
@@ -160,7 +164,7 @@ impl Crew {
     }
 
     /// Takes note of the sessions that are no more, by those that are there.
-    pub fn miss(&mut self, present: &[u64]) {
+    pub fn record_gone_sessions(&mut self, present: &[u64]) {
         let present: HashSet<u64> = present.iter().copied().collect();
         let gone = self.sessions.iter().filter(|(connection, _)| !present.contains(connection));
         self.gone.extend(gone.map(|(&connection, &(process, life))| Gone { connection, process, life }));
@@ -171,39 +175,43 @@ impl Crew {
     pub fn end(&mut self) {
         self.workers.iter_mut().for_each(|worker| worker.input = None);
         // If something was found, that is what matters.
-        let deadline = Instant::now() + if self.violations.is_empty() { PATIENCE } else { BRIEF };
+        let deadline =
+            Instant::now() + if self.violations.is_empty() { WORKER_TIMEOUT } else { EXIT_TIMEOUT_AFTER_VIOLATION };
         for index in 0..self.workers.len() {
             let worker = &mut self.workers[index];
-            let process = worker.orders.process;
-            let ended = worker.ends_by(deadline);
+            let process = worker.options.process;
+            let ended = worker.wait_for_exit(deadline);
             worker.kill();
             match ended {
                 _ if !self.violations.is_empty() => {}
                 Some(true) => {}
-                Some(false) => self.found(Kind::Impossible, format!("process {process} failed at its end")),
-                None => self.found(Kind::NeverWoken, format!("process {process} did not end within {PATIENCE:?}")),
+                Some(false) => self.add_violation(Kind::Impossible, format!("process {process} failed at its end")),
+                None => self.add_violation(
+                    Kind::NeverWoken,
+                    format!("process {process} did not end within {WORKER_TIMEOUT:?}"),
+                ),
             }
         }
         while let Ok(message) = self.inbox.try_recv() {
-            self.take(message);
+            self.handle_message(message);
         }
     }
 
-    fn found(&mut self, kind: Kind, what: String) {
+    fn add_violation(&mut self, kind: Kind, what: String) {
         self.violations.push(Violation::new(kind, what));
     }
 }
 
 impl Worker {
-    fn start(orders: Orders, outbox: &Sender<(u8, u16, Message)>) -> io::Result<Self> {
+    fn start(options: WorkerOptions, outbox: &Sender<(u8, u16, Message)>) -> io::Result<Self> {
         let mut child = Command::new(env::current_exe()?)
             .arg(WORKER)
-            .args(arguments(&orders))
+            .args(arguments(&options))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
         let (input, output) = (child.stdin.take(), child.stdout.take().expect("it is piped"));
-        let (outbox, process, life) = (outbox.clone(), orders.process, orders.life);
+        let (outbox, process, life) = (outbox.clone(), options.process, options.life);
         let reader = thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 if let Some(message) = Message::read(&line) {
@@ -211,16 +219,16 @@ impl Worker {
                 }
             }
         });
-        Ok(Self { orders, child, input, reader: Some(reader) })
+        Ok(Self { options, child, input, reader: Some(reader) })
     }
 
-    fn say(&mut self, word: &str) {
-        // Of one that is gone, `listen` tells.
-        let _ = self.input.as_mut().map(|input| writeln!(input, "{word}"));
+    fn send_command(&mut self, command: &str) {
+        // Of one that is gone, `poll` tells.
+        let _ = self.input.as_mut().map(|input| writeln!(input, "{command}"));
     }
 
     /// Whether it ended well; `None` if it did not end.
-    fn ends_by(&mut self, deadline: Instant) -> Option<bool> {
+    fn wait_for_exit(&mut self, deadline: Instant) -> Option<bool> {
         loop {
             match self.child.try_wait() {
                 Ok(None) if Instant::now() > deadline => return None,
@@ -261,8 +269,8 @@ impl Drop for Stopped {
     }
 }
 
-fn arguments(orders: &Orders) -> Vec<String> {
-    let Orders {
+fn arguments(options: &WorkerOptions) -> Vec<String> {
+    let WorkerOptions {
         url,
         tcp_url,
         seed,
@@ -272,11 +280,11 @@ fn arguments(orders: &Orders) -> Vec<String> {
         tasks,
         leaders,
         connections,
-        in_turn,
-        untested,
+        lock_pool_threads,
+        skip_checkout_test,
         locking,
-        hasty,
-    } = orders;
+        short_timeouts,
+    } = options;
     let mut arguments = vec![
         format!("--url={url}"),
         format!("--tcp-url={tcp_url}"),
@@ -287,10 +295,10 @@ fn arguments(orders: &Orders) -> Vec<String> {
         format!("--tasks={tasks}"),
         format!("--leaders={leaders}"),
         format!("--connections={connections}"),
-        format!("--in-turn={in_turn}"),
-        format!("--locking={}", word(locking)),
+        format!("--lock-pool-threads={lock_pool_threads}"),
+        format!("--locking={}", value_name(locking)),
     ];
-    arguments.extend(untested.then(|| "--untested".to_owned()));
-    arguments.extend(hasty.then(|| "--hasty".to_owned()));
+    arguments.extend(skip_checkout_test.then(|| "--skip-checkout-test".to_owned()));
+    arguments.extend(short_timeouts.then(|| "--short-timeouts".to_owned()));
     arguments
 }
