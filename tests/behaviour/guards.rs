@@ -8,7 +8,7 @@ use std::{
 };
 
 use diesel::{
-    connection::{Instrumentation, InstrumentationEvent, SimpleConnection},
+    connection::{AnsiTransactionManager, Instrumentation, InstrumentationEvent, SimpleConnection, TransactionManager},
     prelude::*,
     r2d2::{Pool, PooledConnection},
     result::Error,
@@ -239,23 +239,25 @@ fn one_guard_holds_several_locks() {
 }
 
 #[test]
-fn acquire_fails_for_an_open_transaction_an_invalid_idle_limit_or_a_dead_session() {
-    let name = fresh("guard_refused");
-    let mut conn = connect();
+fn acquire_returns_the_connection_after_an_invalid_idle_limit_an_open_transaction_or_a_kill() {
+    let (mut conn, name) = (connect(), fresh("guard_refused"));
+    let own_id = id(&mut conn);
+
+    let GuardError { mut conn, error } = lock(&name).idle_limit(Duration::ZERO).acquire(conn).unwrap_err();
+    assert!(matches!(error, NamedLockError::InvalidIdleLimit(_)), "{error:?}");
+    assert_eq!(id(&mut conn), own_id);
+
     begin(&mut conn).unwrap();
     let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
     assert!(matches!(error, NamedLockError::OpenTransaction { depth: 1, .. }), "{error:?}");
-    let own_id = id(&mut conn);
-    let failed = lock(&name).idle_limit(Duration::ZERO).acquire(connect()).unwrap_err();
-    assert!(matches!(failed.error, NamedLockError::InvalidIdleLimit(_)), "{failed:?}");
+    assert_eq!(id(&mut conn), own_id);
+    AnsiTransactionManager::rollback_transaction(&mut conn).expect("the transaction is still open");
+
     kill(own_id);
     wait_until("the killed session to be gone", || !is_alive(own_id));
-    assert!(sql_query("DO 0").execute(&mut conn).is_err());
-    let failed = lock(&name).acquire(conn).unwrap_err();
-    assert!(
-        matches!(failed.error, NamedLockError::Broken { .. } | NamedLockError::OpenTransaction { .. }),
-        "{failed:?}"
-    );
+    let GuardError { mut conn, error } = lock(&name).acquire(conn).unwrap_err();
+    assert!(matches!(error, NamedLockError::Broken { .. }), "{error:?}");
+    assert!(sql_query("DO 0").execute(&mut conn).is_err(), "the dead connection is returned");
     assert_free(&name);
 }
 

@@ -331,7 +331,7 @@ fn kill_query_in_a_re_entrant_section_leaves_the_outer_lock_held() {
 /// The proxy interrupts every `RELEASE_LOCK`, so the crate can free the lock only by killing its own session. That must
 /// succeed even while three threads keep sending `KILL QUERY`.
 #[test]
-fn a_lock_that_cannot_be_released_is_freed_despite_repeated_kill_query() {
+fn a_session_that_cannot_release_its_lock_is_killed_despite_repeated_kill_query() {
     for _ in 0..50 {
         with_time_limit("a session to be ended under KILL QUERY", || {
             let proxy = InterruptingProxy::to(server().tcp_url());
@@ -356,6 +356,7 @@ fn a_lock_that_cannot_be_released_is_freed_despite_repeated_kill_query() {
                 assert!(proxy.interrupted() > 0, "the release was not refused");
             });
             assert_free_soon(&name);
+            wait_until("the session to be gone", || !is_alive(own_id));
         });
     }
 }

@@ -19,6 +19,7 @@ use test_server::Server;
 
 use testkit::{
     backend::{Db, DbConnection},
+    hooks::before_each_statement,
     interrupting::InterruptingProxy,
     logged::logged,
     proxy::Proxy,
@@ -183,6 +184,21 @@ fn keep_alive_fails_on_a_killed_session() {
     let refused = guard.keep_alive(SHORT_INTERVAL).unwrap_err();
     assert!(matches!(refused, KeepAliveError::Database { .. }), "{refused:?}");
     assert_lost(refused.into_guard());
+}
+
+#[test]
+fn the_first_ping_is_sent_without_waiting_for_the_interval() {
+    let mut guard = guard_on(connect(), &fresh("watched_first_ping"));
+    let (sender, pings) = mpsc::channel();
+    // `keep_alive` also sends a query for `wait_timeout`, so recognise a ping by its SQL.
+    guard.set_instrumentation(before_each_statement(move |sql| {
+        if sql.contains("IS_USED_LOCK") {
+            let _ = sender.send(());
+        }
+    }));
+    let watched = guard.keep_alive(LONG_INTERVAL).unwrap();
+    pings.recv_timeout(PATIENCE).expect("a ping before the interval has passed");
+    watched.into_guard().release().unwrap();
 }
 
 #[test]
