@@ -64,8 +64,8 @@ fn depose_leaders(conn: &mut MysqlConnection, candidates: &mut [Child]) -> Resul
     let mut events = Vec::new();
     let mut leader = leader_after(conn, 0)?;
     for (what, sign) in [("killed (kill -9)", b'K'), ("stopped (SIGSTOP)", b'S'), ("told to resign", b'R')] {
-        // Wait until all candidates are queued for the lock, except the leader and the process that was killed. This
-        // includes the process that was stopped, which queues again after its late write has been refused.
+        // Wait until all candidates are queued for the lock, except the leader and the process that was killed. The
+        // process that was stopped must also be queued again, which happens after its late write has been refused.
         until_waiting(conn, PROCESSES - 1 - i32::from(!events.is_empty()))?;
         thread::sleep(A_WHILE);
         let process = &mut candidates[leader.process as usize - 1];
