@@ -1,5 +1,7 @@
-//! Locking by hand, right as long as nobody kills anything; and as it goes wrong in applications, for the checker to
-//! find.
+//! Locking with hand-written SQL, for testing the checker.
+//!
+//! [`Locking::ByHand`] is correct as long as no statement or session is killed. The other hand-written variants each
+//! add a mistake that applications make, which the checker must find.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -23,7 +25,8 @@ use crate::{
     subject::Subject,
 };
 
-/// On MariaDB 10.5, `KILL QUERY` interrupts no statement that does not wait: so one that is to be interrupted waits.
+/// A short sleep, appended to statements that `KILL QUERY` should interrupt. On MariaDB 10.5, `KILL QUERY` only
+/// interrupts a statement that waits.
 const SLEEP_COLUMN: &str = ", SLEEP(0.0005)";
 
 #[derive(QueryableByName)]
@@ -46,7 +49,7 @@ pub fn section(locking: Locking, conn: &mut Conn, request: &LockRequest, work: &
         (true, Locking::ReleasedBeforeCommit) => conn.transaction(|conn| {
             let value = work(conn);
             held = Some(release(locking, conn, &names));
-            // As a hand-written application has it, which does some more between the two.
+            // Simulate an application that does more work between the release and the commit.
             thread::sleep(Duration::from_micros(500));
             value
         }),
@@ -68,7 +71,7 @@ fn section_result(value: Result<(), WorkError>, held: bool) -> SectionResult {
     }
 }
 
-/// What is held then.
+/// Acquires the locks of `request`, and returns their names.
 fn acquire(locking: Locking, conn: &mut Conn, request: &LockRequest) -> Result<Vec<String>, Outcome> {
     let timeout = request.timeout.unwrap_or(Duration::from_secs(60));
     let Subject::Locks(names) = &request.subject else {
@@ -86,37 +89,40 @@ pub fn acquire_all(locking: Locking, conn: &mut Conn, names: &[String], timeout:
             continue;
         }
         release(locking, conn, &names[..index]);
-        // If nothing is killed, an early error is a deadlock.
+        // As long as nothing is killed, a failure before the timeout means a deadlock.
         return Err(if start.elapsed() < timeout { Outcome::Deadlock } else { Outcome::Timeout });
     }
     Ok(())
 }
 
-/// Whether it is held then.
+/// Requests the lock, and returns whether the caller should treat it as held.
 pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> bool {
     let response = request_lock(locking, conn, name, timeout);
     let is_held = matches!(response, Ok(Some(1))) || locking == Locking::ResponsesIgnored;
-    // An error says nothing of whether it is.
+    // The session may hold the lock even though `GET_LOCK` failed, so release it.
     if !is_held && !matches!(response, Ok(Some(0))) && locking != Locking::NoReleaseAfterError {
         release(locking, conn, &[name]);
     }
     is_held
 }
 
-/// MySQL rounds the timeout, but keeps to the hint. MariaDB takes the hint for a comment, and reads what is in
-/// `/*M! */`.
+/// Sends `GET_LOCK` with a timeout that is accurate to the millisecond.
+///
+/// MySQL rounds the timeout argument, but obeys the `MAX_EXECUTION_TIME` hint. MariaDB ignores the hint, and uses the
+/// fractional timeout inside `/*M! */`.
 fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
     let millis = timeout.as_micros().div_ceil(1_000);
     let (seconds, whole_seconds) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });
     let pause = if locking == Locking::NoReleaseAfterError { SLEEP_COLUMN } else { "" };
-    // No time limit is what a limit of 0 means.
+    // For a timeout of zero, the hint is `MAX_EXECUTION_TIME(0)`, which sets no limit.
     let query = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {whole_seconds}) AS response{pause}"
     );
     Ok(sql_query(query).bind::<Text, _>(name).get_result::<Response>(conn)?.response)
 }
 
-/// Whether all were held. Here, too, an error says nothing.
+/// Releases the locks, and returns whether all of them were still held. A lock whose release fails with an error counts
+/// as held, because the error doesn't show that it was lost.
 pub fn release(locking: Locking, conn: &mut Conn, names: &[impl AsRef<str>]) -> bool {
     let mut held = true;
     for name in names.iter().rev() {
@@ -136,7 +142,7 @@ fn transaction_depth(conn: &mut Conn) -> u32 {
     status.transaction_depth().ok().flatten().map_or(0, Into::into)
 }
 
-/// Whether there was something to roll back.
+/// Rolls back all open transactions, and returns whether there were any.
 fn roll_back(conn: &mut Conn) -> bool {
     let left_open = transaction_depth(conn) > 0;
     while transaction_depth(conn) > 0 && AnsiTransactionManager::rollback_transaction(&mut **conn).is_ok() {}

@@ -1,12 +1,14 @@
-//! Reads a history and says what was wrong.
+//! Finds violations in the history of a run.
 //!
-//! A session's statements run one after the other, and the server frees a session's locks after its last one. So
-//! whatever a section has written on the session that took its lock was written under the lock, even if the session was
-//! killed later and its caller told so: no two sections may overlap, whatever they were told. (A leader writes on
-//! another session: no two may overlap that were told they were alone.)
+//! A session runs its statements one at a time, and the server frees its locks only after the last one. So everything
+//! that a section wrote on the session that acquired the lock was written under that lock, even if the session was
+//! killed later. Two sections therefore must not overlap, whatever results they returned. Leaders are the exception,
+//! because they write on a second session. Two leaders may overlap unless both were told that they held the lock to the
+//! end.
 //!
-//! Any lock is so for its capacity: 1, or the number of permits. Each section has a weight: 1, the number of its
-//! permits, or, if it is exclusive, all. The sections that run at once may not weigh more than the capacity.
+//! To cover permits and shared locks, each lock has a *capacity*, which is 1 or its number of permits. Each section has
+//! a *weight*, which is 1, the number of permits that it holds, or the whole capacity if it is exclusive. The total
+//! weight of concurrent sections must not exceed the capacity.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,11 +23,12 @@ use crate::{
     violation::{Kind, Violation},
 };
 
-/// A waiter that the server, stopped for a while now and then and on a busy machine, has let wait for so much longer
-/// was not woken.
+/// A wait that exceeds its timeout by more than this is a `NeverWoken` violation. The margin allows for a busy machine
+/// and for a server that is paused periodically.
 const MAX_OVERRUN: Duration = Duration::from_secs(60);
 
-/// The meaning of "for ever" here, since every holder is quick.
+/// The longest acceptable wait for a section without a timeout. No wait should take this long, because all sections are
+/// short.
 const MAX_UNLIMITED_WAIT: Duration = Duration::from_secs(120);
 
 pub fn check(history: &History) -> Vec<Violation> {
@@ -40,7 +43,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// From a section's first to its last event under one lock.
+/// The first and the last event that one section wrote under one lock.
 struct Span<'h> {
     first: &'h Event,
     last: &'h Event,
@@ -76,7 +79,8 @@ fn overlaps(events: &[Event], reports: &HashMap<u64, &Report>) -> Vec<Violation>
     violations
 }
 
-/// On the same session one section is inside of the other, and holds nothing more.
+/// Returns the total weight of concurrent sections. Sections on the same session are nested and share their locks, so
+/// only the heaviest one of each session counts.
 fn weight(spans: &[&Span<'_>]) -> u32 {
     let mut sessions: HashMap<u64, u32> = HashMap::new();
     for Span { first, .. } in spans {
@@ -104,7 +108,8 @@ fn overlap(name: &str, spans: &[&Span<'_>], reports: &HashMap<u64, &Report>) -> 
     spans.iter().filter_map(|span| reports.get(&span.first.section)).fold(violation, Violation::with)
 }
 
-/// Every write must be one more than what it found; and the last one must be the counter's value.
+/// Checks that each write increased its counter by exactly one, and that each counter's final value equals its number
+/// of writes.
 fn lost_updates(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for counter in &history.counters {
@@ -131,13 +136,13 @@ fn overwritten(before: &Write, write: &Write, history: &History) -> Violation {
     history.events.iter().filter(of_both).filter(of_this).fold(violation, Violation::with)
 }
 
-/// Who was told `Ok` finds its updates there.
+/// Finds sections that returned `Ok` although their updates are missing.
 fn missing_updates(history: &History) -> Vec<Violation> {
     let mut written: HashMap<u64, usize> = HashMap::new();
     history.writes.iter().for_each(|write| *written.entry(write.section).or_default() += 1);
     let count = |section: u64| written.get(&section).copied().unwrap_or(0);
-    // An inner section is rolled back with the transaction of its outer one, which has the previous number and is
-    // judged by itself.
+    // The updates of an inner section are rolled back if the outer section's transaction is. That is not a violation by
+    // the inner section. The outer section has the previous number, and is checked separately.
     let is_rolled_back =
         |report: &Report| report.nested_in_same_lock && count(report.section.0) + count(report.section.0 - 1) == 0;
     let missing = |report: &&Report| {
@@ -147,7 +152,7 @@ fn missing_updates(history: &History) -> Vec<Violation> {
     history.reports.iter().filter(missing).map(|report| Violation::new(Kind::LostUpdate, what).with(report)).collect()
 }
 
-/// A caller that was let wait too long, or was told what can't be.
+/// Returns a violation if the section waited too long, or if neither the workload nor a fault explains its outcome.
 fn check_report(report: &Report, history: &History) -> Option<Violation> {
     let Report { connection, timeout, waited, outcome, nested_in_same_lock, .. } = *report;
     let had_no_fault = connection.is_some_and(|id| !history.interrupted.contains(&id));
@@ -172,8 +177,8 @@ fn check_report(report: &Report, history: &History) -> Option<Violation> {
     Some(Violation::new(kind, what).with(report))
 }
 
-/// A `KILL` interrupts one section at most. More of them come from a connection that is dead, is not said to be broken,
-/// and comes out of its pool again and again.
+/// Returns a violation if more sections were interrupted than `KILL` statements were sent. One `KILL` interrupts at
+/// most one section, so an excess means that a pool keeps handing out a dead connection that was not marked as broken.
 fn dead_connections(history: &History) -> Option<Violation> {
     let is_interrupted = |report: &&Report| report.outcome == Outcome::Interrupted;
     let interrupted = history.reports.iter().filter(is_interrupted).count();

@@ -1,4 +1,4 @@
-//! What the checker says of histories written by hand.
+//! Tests which violations the checker reports for hand-written histories.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const FIRST: u64 = 1;
 const SECOND: u64 = 2;
 const THIRD: u64 = 3;
 
-/// What a section with one permit holds.
+/// The locks that a section with one permit should hold: one slot, with any number.
 const ONE_PERMIT: [&str; 1] = ["torture:two:permit"];
 
 pub fn trials() -> Vec<Trial> {
@@ -159,7 +159,7 @@ fn expect(history: &History, expected: &[Kind]) -> Result<(), Failed> {
     if kinds == expected { Ok(()) } else { Err(format!("{expected:?} expected, got {violations:?}").into()) }
 }
 
-/// Told `Ok`, on the session of the same number.
+/// Returns the report of a successful section. Its connection id equals its section id.
 fn report(section: u64) -> Report {
     Report {
         section: SectionId(section),
@@ -179,7 +179,7 @@ fn with_report(report: Report) -> History {
     History { reports: vec![report], ..History::default() }
 }
 
-/// By itself, after nothing but `KILL QUERY`.
+/// Returns a history in which session `FIRST` killed itself, although its only fault was `KILL QUERY`.
 fn with_self_kill(at_grant: bool) -> History {
     let killed = vec![SelfKill { connection: FIRST, at_grant, last: vec!["SELECT 1".to_owned()] }];
     History { interrupted: [FIRST].into(), killed, ..with_gone_session() }
@@ -189,7 +189,7 @@ fn with_self_kill_after_section(reported: &[u64]) -> History {
     History { killed: with_self_kill(false).killed, ..with_events(&[FIRST, FIRST], reported) }
 }
 
-/// The fault injector has killed its session.
+/// Records that the fault injector killed session `FIRST`.
 fn with_injected_kill(history: History) -> History {
     History { interrupted: [FIRST].into(), killed_by_injector: [FIRST].into(), ..history }
 }
@@ -209,7 +209,6 @@ fn with_writes(history: History) -> History {
     History { writes: (0..).zip(&history.reports).map(write).collect(), ..history }
 }
 
-/// The same, by leaders.
 fn on_leader_lock(history: History) -> History {
     on_lock(LEADER, history)
 }
@@ -219,7 +218,6 @@ fn on_lock(name: &str, mut history: History) -> History {
     history
 }
 
-/// The same, over permits, of which there are two.
 fn on_two_permits(history: History) -> History {
     on_lock(PERMITS[0].0, history)
 }
@@ -228,7 +226,7 @@ fn on_shared_lock(history: History) -> History {
     on_lock(SHARED, history)
 }
 
-/// The same, over a lock that this section has alone, and others share.
+/// Moves all events to the shared lock, and makes `section` an exclusive holder of that lock.
 fn with_exclusive(section: u64, history: History) -> History {
     with_weight(capacity(SHARED), section, on_shared_lock(history))
 }
@@ -243,13 +241,14 @@ fn on_one_session(mut history: History) -> History {
     history
 }
 
-/// A session came to a section with these locks.
+/// Returns the history of a session that holds the locks in `held`, and is expected to hold those in `kinds`.
 fn with_held_locks(held: &str, kinds: &[&str]) -> History {
     let leak = held_locks::leak(&HeldLocks { id: FIRST, held: held.to_owned() }, kinds);
     History { runtime_violations: leak.into_iter().collect(), ..History::default() }
 }
 
-/// Events of these sections in this order, of which those were told `Ok`.
+/// Returns a history with one event for each entry of `sections`, in that order. The sections in `ok` report `Ok`, and
+/// the others send no report.
 fn with_events(sections: &[u64], ok: &[u64]) -> History {
     let event = |(id, &section): (u64, &u64)| Event {
         id,

@@ -1,4 +1,5 @@
-//! What the parent says to a worker while it runs: lines on its standard input, whose end means "stop".
+//! Lets the parent process pause, resume and stop a worker. The commands are lines on the worker's standard input, and
+//! the end of the input means "stop".
 
 use std::{
     io,
@@ -17,7 +18,7 @@ pub struct Control {
 
 struct State {
     command: Command,
-    /// Threads that run no section, out of so many.
+    /// The number of threads that are paused.
     waiting: usize,
     threads: usize,
 }
@@ -38,7 +39,10 @@ impl Control {
         self.state.lock().expect("nobody panics with it")
     }
 
-    /// Asked by a thread between two sections, without a connection. The last one to pause says so to the parent.
+    /// Blocks while the worker is paused, and returns `false` if the worker must stop. The last thread to pause
+    /// notifies the parent.
+    ///
+    /// Each thread calls this between two sections, when it has no connection checked out.
     pub fn wait_while_paused(&self) -> bool {
         let mut state = self.state();
         if state.command == Command::Pause {
@@ -53,11 +57,12 @@ impl Control {
     }
 
     pub fn is_running(&self) -> bool {
-        // A thread that hangs after the stop is found, too: by the parent.
+        // The watchdog thread ends when this returns `false`. If a thread hangs after that, the parent detects the
+        // hang.
         self.state().command != Command::Stop
     }
 
-    /// Until the input ends.
+    /// Applies the parent's commands until the standard input ends.
     pub fn read_commands(&self) {
         for line in io::stdin().lines() {
             match line.as_deref() {
@@ -72,7 +77,7 @@ impl Control {
     fn set_command(&self, command: Command) {
         let mut state = self.state();
         state.command = command;
-        // A pause so soon after another that nobody has gone on in between.
+        // If no thread has woken up since the previous pause, then no thread will send `Idle`, so send it here.
         if command == Command::Pause && state.waiting == state.threads {
             Message::Idle.send();
         }

@@ -21,22 +21,23 @@ use crate::{
     supervisor::{Stopped, Supervisor},
 };
 
-/// So many `KILL QUERY` are a rain: sent in one go, they hit several statements of the victim in a row.
+/// The number of `KILL QUERY` statements in a [`Fault::Batch`]. They are sent together, so that they interrupt several
+/// consecutive statements of the victim.
 const BATCH_SIZE: usize = 100;
 
-/// Until others wait for a lock.
+/// How long the fault injector holds a lock so that workers have time to start waiting for it.
 const TIME_FOR_WAITERS: Duration = Duration::from_millis(3);
 
 pub struct FaultInjector {
-    /// The only session on this server that is nobody's victim.
+    /// The only session on the server that faults never target.
     pub conn: MysqlConnection,
+    /// The process id of the server.
     server: u32,
-    /// How many of each fault were done.
+    /// How often each fault was injected.
     pub done: BTreeMap<Fault, usize>,
     pub interrupted: HashSet<u64>,
-    /// Those of them that were killed.
+    /// The sessions that were sent `KILL CONNECTION`.
     pub killed_by_injector: HashSet<u64>,
-    /// How many `KILL` were sent.
     pub kills: usize,
 }
 
@@ -87,7 +88,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Whether the fault was injected. Noted before the fact: what it does is told at once.
+    /// Returns whether the fault was injected. The victim is recorded before the `KILL` is sent, because a worker
+    /// reports the effect immediately.
     fn kill_connection(&mut self, target: Target, victim: usize) -> bool {
         let Some(id) = self.choose(target, victim) else { return false };
         self.killed_by_injector.insert(id);
@@ -96,11 +98,11 @@ impl FaultInjector {
 
     fn kill_query(&mut self, target: Target, victim: usize, times: usize) -> bool {
         let Some(id) = self.choose(target, victim) else { return false };
-        // The session may just have ended by itself. At the first error, the server leaves the rest of them out.
+        // The session may have just ended. In that case, the server skips the rest of the batch after the first error.
         self.kill(&format!("KILL QUERY {id};").repeat(times), &[id], times)
     }
 
-    /// With pauses, in which the victim gets to its next statement.
+    /// Sends `KILL QUERY` several times, with pauses that let the victim reach its next statement.
     fn burst(&mut self, target: Target, victim: usize, interrupts: usize, gap: Duration) -> bool {
         let Some(id) = self.choose(target, victim) else { return false };
         (0..interrupts).all(|_| {
@@ -123,7 +125,8 @@ impl FaultInjector {
         self.conn.batch_execute(sql).is_ok()
     }
 
-    /// Takes a lock like everybody else, until others wait for it; then lets one of them have it, and interrupts.
+    /// Holds a lock until workers wait for it, then releases it and interrupts the waiters just as one of them is
+    /// granted the lock.
     fn kill_at_grant(&mut self, victim: usize) -> bool {
         let locks = busy_locks();
         let name = locks[victim % locks.len()];
@@ -134,14 +137,16 @@ impl FaultInjector {
         }
         thread::sleep(TIME_FOR_WAITERS);
         let waiters = self.sessions(Target::Waiter, victim).unwrap_or_default();
-        // Some hundreds of microseconds go by until the waiter wakes up: so many, about, the server counts to.
+        // A waiter takes a few hundred microseconds to wake up. `BENCHMARK` delays the `KILL QUERY` by a random time of
+        // about that length.
         let count = victim / locks.len() % 64 * 1_000;
         let interrupt: String = waiters.iter().map(|id| format!("KILL QUERY {id};")).collect();
         let sql = format!("DO RELEASE_LOCK('{name}'); DO BENCHMARK({count}, 1); {interrupt}");
         self.kill(&sql, &waiters, waiters.len()) && !waiters.is_empty()
     }
 
-    /// The workers' sessions: all that have logged in, but for this one.
+    /// Returns the ids of the sessions that match `target`. Every logged-in session except the fault injector's belongs
+    /// to a worker.
     pub fn sessions(&mut self, target: Target, victim: usize) -> QueryResult<Vec<u64>> {
         let condition = match target {
             Target::Any => "",

@@ -1,4 +1,5 @@
-//! Sections by a guard that goes to another thread, where its work runs, and that may be watched before.
+//! Runs sections with a guard that moves to another thread. Some guards spend time in `keep_alive` before the work
+//! starts.
 
 use std::{panic::resume_unwind, thread, time::Duration};
 
@@ -14,7 +15,7 @@ use crate::{
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_micros(500);
 
-/// Of a connection, or of a pool.
+/// The methods that [`NamedLockGuard`] and [`PooledGuard`] have in common.
 pub trait Guard: Send + Sized + 'static {
     fn keep_alive(self, interval: Duration) -> Result<WatchedGuard<Self>, KeepAliveError<Self>>;
     fn conn(&mut self) -> &mut Conn;
@@ -58,7 +59,8 @@ impl Guard for PooledGuard<Manager> {
     }
 }
 
-/// Runs it on another thread, to which the guard moves.
+/// Moves `guard` to another thread, and runs `work` there. If `watched` is set, the guard first spends that long in
+/// `keep_alive`.
 pub fn section<G: Guard>(guard: G, watched: Option<Duration>, transaction: bool, work: &mut Work<'_>) -> SectionResult {
     let started = match watched {
         None => Ok(StartedGuard::Plain(guard)),
@@ -85,7 +87,8 @@ fn run<G: Guard>(mut guard: G, transaction: bool, work: &mut Work<'_>) -> Sectio
     result_of_section(&value, guard.release().err().as_ref())
 }
 
-/// What a watch has told must hold at the end.
+/// Releases a guard whose lock `keep_alive` reported as lost. A successful release would contradict that report, so it
+/// is a violation.
 fn release_lost<G: Guard>(guard: G) -> SectionResult {
     guard.release().err().as_ref().map_or_else(
         || {
@@ -97,7 +100,7 @@ fn release_lost<G: Guard>(guard: G) -> SectionResult {
     )
 }
 
-/// The first statement of the watch failed.
+/// Releases a guard after the first statement of `keep_alive` failed.
 fn release_after_failed_keep_alive<G: Guard>(guard: G) -> SectionResult {
     let broke = SectionResult { outcome: Outcome::WorkBroke, alone: false };
     guard.release().err().as_ref().map_or(broke, result_of_error)

@@ -1,4 +1,4 @@
-//! No healthy session is killed because statements were interrupted.
+//! Checks that `KILL QUERY` alone never causes a healthy session to be killed or closed.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,11 +7,11 @@ use crate::{
     violation::{Kind, Violation},
 };
 
-/// So many of a session's sections are shown.
+/// The number of a session's most recent sections that are printed with a violation.
 const SHOWN: usize = 3;
 
-/// Sessions that nothing but `KILL QUERY` has interrupted, and that were killed from within, or were closed by their
-/// pool.
+/// Returns a violation for each session that killed itself or was closed by its pool, although it had no fault other
+/// than `KILL QUERY`.
 pub fn find_killed(history: &History) -> Vec<Violation> {
     let reports = reports_by_connection(history);
     let violation_for = |connection: u64, what: String| {
@@ -23,10 +23,11 @@ pub fn find_killed(history: &History) -> Vec<Violation> {
         if history.interrupted.contains(connection) { "nothing but `KILL QUERY`" } else { "nothing" }
     };
     let killed: HashSet<u64> = history.killed.iter().map(|killed| killed.connection).collect();
-    // A `NamedLockPool` kills the session after a panic, because nobody knows what the closure has left in it.
+    // A `NamedLockPool` kills the session after a panic, because the closure may have left the session in any state.
     let panicked = history.reports.iter().filter(|report| report.via_lock_pool && report.outcome == Outcome::Panicked);
     let panicked: HashSet<u64> = panicked.filter_map(|report| report.connection).collect();
-    // A process may be killed after such a kill, and before it reports the panic.
+    // The worker process may be killed before it can report a panic, so sessions with an unreported section are
+    // excused too.
     let reported: HashSet<u64> = history.reports.iter().map(|report| report.section.0).collect();
     let unreported = history.events.iter().filter(|event| !reported.contains(&event.section));
     let excused: HashSet<u64> = unreported.map(|event| event.connection).chain(panicked.iter().copied()).collect();
@@ -53,12 +54,14 @@ pub fn find_killed(history: &History) -> Vec<Violation> {
     self_killed.chain(closed).collect()
 }
 
-/// How many of them were interrupted at the moment of a grant: the one exception.
+/// Counts the healthy sessions that killed themselves because an acquire was interrupted just as the lock was granted.
+/// The checker allows these kills.
 pub fn killed_at_grant(history: &History) -> usize {
     healthy_self_kills(history).filter(|killed| killed.at_grant).count()
 }
 
-/// Then an outer section may have lost its lock.
+/// Returns whether the session killed itself after an acquire was interrupted just as the lock was granted. An outer
+/// section on that session may then have lost its lock.
 pub fn was_killed_at_grant(history: &History, connection: u64) -> bool {
     history.killed.iter().any(|killed| killed.connection == connection && killed.at_grant)
 }

@@ -1,4 +1,4 @@
-//! What a connection holds when it comes to a section.
+//! Checks that a session holds exactly the expected locks when a section starts.
 
 use diesel::{
     MysqlConnection,
@@ -21,13 +21,14 @@ use crate::{
 pub struct HeldLocks {
     #[diesel(sql_type = Unsigned<BigInt>)]
     pub id: u64,
-    /// Names, with a comma after each.
+    /// The names of the locks that the session holds, each followed by a comma.
     #[diesel(sql_type = Text)]
     pub held: String,
 }
 
-/// Its session, which holds locks of these [kinds](crate::subject::Subject::kinds) and no others. `None` if it can't be
-/// queried. The section will notice.
+/// Reports a leak unless the session holds exactly the locks of these [kinds](crate::subject::Subject::kinds). Returns
+/// the session's id, or `None` if the query fails. The failure is otherwise ignored, because the section will notice a
+/// broken connection.
 pub fn check_held_locks(conn: &mut Conn, kinds: &[&str], runner: SectionRunner<'_>) -> Option<u64> {
     report_leak(retry_on_error(|| sql_query(query()).get_result(conn)), kinds, runner)
 }
@@ -47,7 +48,7 @@ pub fn report_leak(locks: QueryResult<HeldLocks>, kinds: &[&str], runner: Sectio
     Some(locks.id)
 }
 
-/// If the session holds anything else than it should.
+/// Returns a violation if the locks that the session holds differ from `kinds`.
 pub fn leak(HeldLocks { id, held }: &HeldLocks, kinds: &[&str]) -> Option<Violation> {
     let mut found: Vec<_> = held.split_terminator(',').map(kind).collect();
     found.sort_unstable();
@@ -55,7 +56,7 @@ pub fn leak(HeldLocks { id, held }: &HeldLocks, kinds: &[&str]) -> Option<Violat
     (found != kinds).then(|| Violation::new(Kind::Leak, what))
 }
 
-/// Whether a session holds one of these locks.
+/// Returns whether the session with the id `connection` holds any of `locks`.
 pub fn holds_any<'l>(
     conn: &mut MysqlConnection,
     connection: u64,

@@ -1,4 +1,4 @@
-//! What happened: the rows that the server put in order, and what each caller was told.
+//! The history of a run: the rows that the server recorded, and the result that each section returned.
 
 use std::{collections::HashSet, fmt, time::Duration};
 
@@ -6,12 +6,12 @@ use clap::ValueEnum;
 
 use crate::{subject::capacity, violation::Violation};
 
-/// Which section: unique within a run, small enough for a column.
+/// Identifies a section within a run. The id fits into a `BIGINT` column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SectionId(pub u64);
 
 impl SectionId {
-    /// A worker process that was killed is started again, with its next `life`.
+    /// `life` counts how often this worker process has been killed and restarted.
     pub fn new(process: u8, life: u16, thread: u8, number: u32) -> Self {
         Self(u64::from(process) << 56 | u64::from(life) << 40 | u64::from(thread) << 32 | u64::from(number))
     }
@@ -29,12 +29,12 @@ impl fmt::Display for SectionId {
     }
 }
 
-/// What a caller learned of its section.
+/// The result of a section, as its caller saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum)]
 pub enum Outcome {
-    /// `Ok`: the work is done, alone to the end.
+    /// The work succeeded, and the lock was held to the end.
     Ok,
-    /// The work returned an error because it was to.
+    /// The work returned an error, as its plan required.
     WorkFailed,
     /// A statement of the work failed.
     WorkBroke,
@@ -49,41 +49,42 @@ pub enum Outcome {
     Refused,
     AlreadyHeld,
     OpenTransaction,
-    /// Nothing: its future was dropped.
+    /// The section has no result, because its future was dropped.
     Dropped,
 }
 
 impl Outcome {
-    /// Whether the closure has run.
+    /// Returns whether this outcome counts as one in which the closure ran.
     pub fn ran(self) -> bool {
         self <= Self::Swapped
     }
 }
 
-/// One section, told by its caller. A caller that was killed tells nothing.
+/// A worker's report of one section. There is no report if the worker is killed during the section.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     pub section: SectionId,
-    /// The session it ran on; `None` if that could not be queried.
+    /// The id of the section's session, or `None` if the id could not be queried.
     pub connection: Option<u64>,
-    /// It came with its turn in the queue of the process.
+    /// Whether the section used a `NamedLockPool`.
     pub via_lock_pool: bool,
     pub by_guard: bool,
-    /// How many counters it has changed, if it was `Ok`.
+    /// The number of counters that the section has updated if it returned `Ok`.
     pub updates: usize,
-    /// `None`: for ever.
+    /// `None` means that the section waits forever.
     pub timeout: Option<Duration>,
-    /// From the call until the work began, or until the call returned without.
+    /// The time from the call until the work began, or until the call returned if the work never ran.
     pub waited: Duration,
     pub outcome: Outcome,
-    /// It was told that nobody else had the lock from before the work to after it.
+    /// Whether the result confirmed that the lock was held for the whole duration of the work.
     pub alone: bool,
-    /// It was inside of another section over one of its locks.
+    /// Whether the section ran inside another section that holds one of the same locks.
     pub nested_in_same_lock: bool,
 }
 
-/// A row of `events`: written on the section's own session, in a table without transactions, so that it stays whatever
-/// becomes of the section. The order of the ids is the order in which the server wrote the rows.
+/// A row of `events`, which a section writes on its own session when it enters or leaves. The table is not
+/// transactional, so the row survives however the section ends. The ids give the order in which the server wrote the
+/// rows.
 #[derive(Debug, Clone, diesel::Queryable)]
 pub struct Event {
     pub id: u64,
@@ -91,50 +92,50 @@ pub struct Event {
     pub name: String,
     pub connection: u64,
     pub kind: String,
-    /// How much of the lock the section holds: out of its [capacity](crate::subject::capacity).
+    /// How much of the lock's [capacity] the section holds.
     pub weight: u32,
 }
 
-/// A row of `writes`: a trigger keeps it of every update of a counter, so that it is there if and only if the update
-/// is.
+/// A row of `writes`. A trigger inserts one for each update of a counter, so the row exists if and only if the update
+/// took effect.
 #[derive(Debug, Clone, diesel::Queryable)]
 pub struct Write {
     pub id: u64,
     pub section: u64,
     pub name: String,
-    /// The counter's value right before.
+    /// The counter's value just before the update.
     pub found: i64,
-    /// The value that was written: one more than the section had read.
+    /// The new value, which is one more than the value that the section had read.
     pub value: i64,
 }
 
-/// A row of `counters`, at the end.
+/// A row of `counters`, read at the end of the run.
 #[derive(Debug, Clone, diesel::Queryable)]
 pub struct Counter {
     pub name: String,
     pub value: i64,
 }
 
-/// A session that was killed from within.
+/// A session that sent a `KILL` statement for itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelfKill {
     pub connection: u64,
-    /// Its acquire was interrupted at the moment of the grant. Then nobody can tell whether an outer section holds the
-    /// lock.
+    /// Whether an acquire was interrupted just as the lock was granted. In that case, the crate can't tell whether an
+    /// outer section holds the lock, and has to kill the session.
     pub at_grant: bool,
-    /// The last statements before.
+    /// The last statements that were sent on the connection.
     pub last: Vec<String>,
 }
 
-/// A connection that its owner has closed.
+/// A connection that the worker or its pool has closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
     pub connection: u64,
-    /// The last statements before.
+    /// The last statements that were sent on the connection.
     pub last: Vec<String>,
 }
 
-/// A session that is no more, although its process lives on.
+/// A session that has disappeared from the server while its worker process is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone {
     pub connection: u64,
@@ -142,32 +143,32 @@ pub struct Gone {
     pub life: u16,
 }
 
-/// A session that was given up because the future of its section was dropped.
+/// A session that was killed or closed because the future of its section was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GivenUp {
     pub connection: u64,
-    /// It held no lock any more.
+    /// The time from the drop until the session no longer held any lock.
     pub free_after: Duration,
 }
 
-/// All that the checker gets to see.
+/// The input of the checker.
 #[derive(Debug, Default)]
 pub struct History {
     pub events: Vec<Event>,
     pub writes: Vec<Write>,
     pub counters: Vec<Counter>,
     pub reports: Vec<Report>,
-    /// The sessions that the fault injector has aimed at.
+    /// The sessions to which the fault injector sent `KILL QUERY` or `KILL CONNECTION`.
     pub interrupted: HashSet<u64>,
-    /// Those of them that it has killed.
+    /// The sessions to which the fault injector sent `KILL CONNECTION`.
     pub killed_by_injector: HashSet<u64>,
-    /// How many `KILL` it has sent.
+    /// The number of `KILL` statements that the fault injector sent.
     pub kills: usize,
     pub killed: Vec<SelfKill>,
     pub closed: Vec<Closed>,
     pub gone: Vec<Gone>,
     pub given_up: Vec<GivenUp>,
-    /// What was found while it ran.
+    /// The violations that were detected during the run, before the checker started.
     pub runtime_violations: Vec<Violation>,
 }
 

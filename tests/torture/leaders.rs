@@ -1,7 +1,9 @@
-//! Leaders: a thread of each process campaigns, writes by its term, and resigns.
+//! A thread in each worker process repeatedly campaigns for leadership, writes with its term as the fencing token, and
+//! resigns.
 //!
-//! A leader writes on another connection than its lock's. So its events are worth something only if its resignation was
-//! confirmed; but no leader may overwrite what another one has written, for the fence refuses it.
+//! A leader writes on a different connection from the one that holds its lock. Its events therefore only count if its
+//! resignation confirmed that it still held the lock. Even so, no leader may overwrite another leader's update, because
+//! the fence refuses writes with a stale term.
 
 use std::{
     thread,
@@ -29,13 +31,12 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What became of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Update {
     Done,
-    /// It was told that it leads no more.
+    /// The leader stepped down before the write succeeded.
     SteppedDown,
-    /// A newer term has begun.
+    /// The fence refused the write, because a newer term has begun.
     Refused,
 }
 
@@ -45,7 +46,8 @@ pub fn lead(options: &WorkerOptions, thread: u8, control: &Control, watchdog: &W
     let url = options.url.clone();
     let connect = move || manager::connect(&url).map(|(conn, _)| conn);
     let election = LeaderElection::new(LEADER, connect).expect("a valid name").longest_pause(Duration::from_millis(50));
-    // A leader steps down after a silence of two thirds of it, which a very busy machine may take for a response.
+    // A leader steps down if the server doesn't respond for two thirds of the idle limit. Use a long limit, because
+    // responses can be slow on a very busy machine.
     let election = election.idle_limit(Duration::from_secs(60));
     let mut writer = Writer { url: &options.url, conn: None };
     for number in 1.. {
@@ -91,7 +93,7 @@ fn result_of_failed_campaign(error: &CampaignError) -> SectionResult {
     }
 }
 
-/// One update, and some time.
+/// Updates the leader's counter once, remains the leader for up to `time`, and resigns.
 fn run_term(
     leader: Leadership<MysqlConnection>,
     writer: &mut Writer<'_>,
@@ -113,7 +115,8 @@ fn run_term(
     }
 }
 
-/// Once only, also if nobody knows whether the last attempt was committed.
+/// Increments the leader's counter, unless this section has already done so. That makes it safe to retry when the
+/// outcome of a commit is unknown.
 fn update(
     conn: &mut MysqlConnection,
     leader: &Leadership<MysqlConnection>,
@@ -125,14 +128,15 @@ fn update(
     if value >= 0 { Ok(write_counter(conn, LEADER, section.0, value + 1)?) } else { Ok(()) }
 }
 
-/// Where a leader writes.
+/// The connection on which a leader writes. It is separate from the connection that holds the lock.
 struct Writer<'d> {
     url: &'d str,
     conn: Option<MysqlConnection>,
 }
 
 impl Writer<'_> {
-    /// Tries until it is done, on another connection each time.
+    /// Retries `write` until it succeeds, the fence refuses it, or the leader steps down. Each retry uses a new
+    /// connection.
     fn write(
         &mut self,
         leader: &Leadership<MysqlConnection>,

@@ -1,4 +1,4 @@
-//! While no worker runs a section, no lock is held.
+//! Checks that no lock is held while all workers are paused.
 
 use std::{
     thread,
@@ -28,7 +28,8 @@ struct Holder {
     state: Option<String>,
 }
 
-/// The locks that stay held, for so long. (The server ends a session that was killed sooner, however busy it is.)
+/// Returns a violation for each lock that is still held after `limit`. The wait gives the server time to end killed
+/// sessions, which takes less than `limit` even on a busy server.
 pub fn find(conn: &mut MysqlConnection, limit: Duration) -> QueryResult<Vec<Violation>> {
     let mut violations = Vec::new();
     let start = Instant::now();

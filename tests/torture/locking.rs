@@ -1,4 +1,4 @@
-//! How a section takes its locks: with this crate, or wrongly on purpose.
+//! Runs a section either with this crate or with hand-written locking, which may be deliberately wrong.
 
 use std::time::Duration;
 
@@ -11,52 +11,51 @@ use crate::{by_hand, guards, history::Outcome, manager::Manager, subject::Subjec
 pub type Conn = PooledConnection<Manager>;
 pub type Locks = NamedLockPool<Manager>;
 
-/// On which connection a section runs.
+/// The API through which a section gets its connection and its lock.
 pub enum SectionMode<'p> {
     Closure(&'p mut Conn),
-    /// On the one that comes with its turn in the queue of the process, perhaps with the lock.
+    /// A closure runs on a connection from the `NamedLockPool`. The previous section may hand that connection over with
+    /// the lock still held.
     PoolClosure(&'p Locks),
-    /// By a guard.
     Guard(Conn, Guarded),
     PoolGuard(&'p Locks, Guarded),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Locking {
-    /// This crate.
+    /// Uses this crate.
     Ours,
-    /// `GET_LOCK` by hand, without a mistake as long as nobody kills anything.
+    /// Uses hand-written SQL, which is correct as long as no statement or session is killed.
     ByHand,
-    /// The lock goes back into the pool with its connection.
+    /// Skips the release, so the connection returns to its pool with the lock still held.
     ReleaseSkipped,
-    /// The next holder gets in before the update is there.
+    /// Releases before the commit, so the next holder can miss the update.
     ReleasedBeforeCommit,
-    /// After an error, of the acquire or of the release, nothing is released.
+    /// Assumes that the lock is not held after an acquire or a release has failed, and doesn't release it.
     NoReleaseAfterError,
-    /// A release that is interrupted once is not requested again: the session is killed.
+    /// Kills the session when a release is interrupted, instead of retrying the release.
     KilledWhenInterrupted,
-    /// What the server returns for `GET_LOCK` is not looked at.
+    /// Ignores the result of `GET_LOCK`.
     ResponsesIgnored,
-    /// There is one slot more than there are permits.
+    /// Admits one more holder than there are permits.
     OnePermitTooMany,
-    /// Who gets no permit in time leaves the turnstile closed behind itself.
+    /// Keeps the turnstile (the lock on which waiters queue) when the wait for a permit times out.
     TurnstileKept,
-    /// An exclusive section keeps others out, and does not wait for those that are inside.
+    /// Lets an exclusive section block new sections, but doesn't make it wait for the shared sections that are running.
     ExclusiveBesideShared,
 }
 
 impl Locking {
-    /// Whether it is wrong with permits and shared locks only.
+    /// Returns whether this variant has a bug that only affects permits and shared locks.
     pub fn is_permit_bug(self) -> bool {
         matches!(self, Self::OnePermitTooMany | Self::TurnstileKept | Self::ExclusiveBesideShared)
     }
 }
 
-/// What the caller asks for.
 #[derive(Debug, Clone)]
 pub struct LockRequest {
     pub subject: Subject,
-    /// `None`: for ever.
+    /// `None` means that the section waits forever.
     pub timeout: Option<Duration>,
     pub reentrant: bool,
     pub transaction: bool,
@@ -70,11 +69,10 @@ impl LockRequest {
     }
 }
 
-/// What the caller is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SectionResult {
     pub outcome: Outcome,
-    /// Nobody else had the lock from before the work to after it.
+    /// Whether the result confirms that the lock was held for the whole duration of the work.
     pub alone: bool,
 }
 
@@ -83,7 +81,7 @@ pub enum WorkError {
     Lock(NamedLockError),
     /// A statement failed.
     Database,
-    /// The work was to fail.
+    /// The plan required the work to fail.
     Planned,
 }
 
@@ -119,7 +117,8 @@ fn ours(mode: SectionMode<'_>, request: &LockRequest, work: &mut Work<'_>) -> Re
     Ok(result_of_section(&section.value, section.error.as_ref()))
 }
 
-/// The work's error wins over that of the lock: who gets it learns nothing of the lock.
+/// Converts the result of `run_transaction`. An error from the work hides any error from the lock, so it doesn't
+/// confirm that the lock was held.
 pub fn result_of_transaction(outcome: &Result<(), WorkError>) -> SectionResult {
     match outcome {
         Ok(()) => SectionResult { outcome: Outcome::Ok, alone: true },

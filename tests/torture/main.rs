@@ -1,13 +1,15 @@
-//! Several processes run thousands of sections over a few locks, permits, and a lock that is shared or exclusive, many
-//! of them through a `NamedLockPool` or by guards, blocking ones and async ones, and lead in turn, while a fault
-//! injector kills their statements, their sessions and themselves, and futures are dropped. A checker reads the history
-//! and says whether a promise was broken.
+//! Tests that the crate keeps its promises while faults are injected at random.
 //!
-//! `cargo test --test torture --all-features` takes a quarter of a minute, with `-- --long` some minutes. `--seed`
-//! repeats a run's faults: which, in which order and at which distance. (What each of them meets depends on the
-//! machine.)
+//! Several worker processes run thousands of blocking and async sections on a few named locks, on permits and on a
+//! `SharedLock`. Many sections use a `NamedLockPool` or a guard, and the processes also take turns as the leader.
+//! Meanwhile, a fault injector kills statements, sessions and processes, and the workers drop futures. At the end, a
+//! checker reads the history of the run and reports each broken promise.
 //!
-//! The checker is tested, too: it has to find what is wrong with lockings that are wrong.
+//! `cargo test --test torture --all-features` takes about 15 seconds, or several minutes with `-- --long`. `--seed`
+//! repeats the kinds, the order and the intervals of a run's faults. What the workers are doing when a fault arrives
+//! still depends on the machine.
+//!
+//! The checker is tested too. It must find the bugs in locking code that is deliberately wrong.
 
 use std::{
     process::ExitCode,
@@ -55,7 +57,7 @@ mod violation;
 mod worker;
 mod workload;
 
-/// The first argument of a worker process.
+/// If this is the first argument, the program runs as a worker process.
 const WORKER: &str = "--worker";
 
 #[derive(Parser)]
@@ -82,7 +84,7 @@ fn main() -> ExitCode {
     if !test.list {
         println!("seed {seed}");
     }
-    // They share a server, and hurt it.
+    // Run one test at a time, because the tests inject faults into a server that they share.
     test.test_threads = Some(1);
     let faulty = |name, locking, kind| Trial::test(name, move || finds_violation(locking, kind, seed));
     let mut trials = vec![
@@ -135,7 +137,8 @@ fn torture(seed: u64, long: bool) -> Result<(), Failed> {
     }
 }
 
-/// Without it, the others might find a mistake of the workload.
+/// Checks that correct locking causes no violation. Otherwise, the tests with faulty locking could pass because of a
+/// bug in the workload.
 fn finds_no_violation(seed: u64) -> Result<(), Failed> {
     let settings = Settings { sections: 1_000, ..quick_settings(Locking::ByHand, seed) };
     let summary = run(server(), &settings).map_err(|error| error.to_string())?;
@@ -146,7 +149,7 @@ fn finds_no_violation(seed: u64) -> Result<(), Failed> {
     }
 }
 
-/// Runs with limits that nothing can keep.
+/// Sets limits for the recovery time and the number of sessions that no run can meet, and expects a violation of each.
 fn finds_unavailability(seed: u64) -> Result<(), Failed> {
     let usual = Settings { sections: 1_000, ..quick_settings(Locking::Ours, seed) };
     for (settings, kind) in [
@@ -158,9 +161,9 @@ fn finds_unavailability(seed: u64) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Runs the same workload with a locking that is wrong.
+/// Runs the workload with a faulty `locking`, and expects the checker to report a violation of this `kind`.
 fn finds_violation(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed> {
-    // On one CPU, an interruption seldom meets the moment that matters.
+    // The run is repeated because, on one CPU, a `KILL QUERY` seldom arrives at the moment that exposes the bug.
     const ATTEMPTS: u64 = 20;
 
     let (fault_set, sections) = match locking {
@@ -181,7 +184,7 @@ fn finds_violation(locking: Locking, kind: Kind, seed: u64) -> Result<(), Failed
     Err(format!("no {kind:?} was found in {ATTEMPTS} runs from seed {seed} on").into())
 }
 
-/// Soon over, without faults.
+/// Returns the settings for a short run without faults.
 fn quick_settings(locking: Locking, seed: u64) -> Settings {
     Settings {
         fault_set: FaultSet::None,
@@ -210,14 +213,14 @@ fn base_settings(locking: Locking, seed: u64) -> Settings {
         short_timeouts: false,
         leak_timeout: Duration::from_secs(30),
         recovery_timeout: Duration::from_secs(120),
-        // Three pools of three. The rest are the leader's and the observers', and those of a process that was just
-        // killed.
+        // Each process has three pools of three connections. The other 8 sessions allow for the leader, the observers,
+        // and a process that was just killed.
         sessions: 3 * 3 + 8,
         time_limit: Duration::from_secs(10 * 60),
     }
 }
 
-/// One of our own, for it is stopped, and its sessions are killed.
+/// Returns a private server, because the tests pause the server and kill its sessions.
 fn server() -> &'static Server {
     static SERVER: OnceLock<Server> = OnceLock::new();
     SERVER.get_or_init(|| Server::start(Product::wanted()).unwrap_or_else(|error| panic!("{error}")))

@@ -1,4 +1,4 @@
-//! Makes the connections of a worker, each with an observer, and closes none that is healthy by itself.
+//! The connection manager of a worker's blocking pool. It attaches an [`Observer`] to each connection.
 
 use std::{thread, time::Duration};
 
@@ -13,9 +13,11 @@ use diesel::{
 
 use crate::{message::Message, observer::Observer};
 
-/// Like Diesel's `ConnectionManager`, but only this crate can make the pool close a healthy connection.
+/// Replaces Diesel's `ConnectionManager`, so that the pool closes a healthy connection only if this crate marks it as
+/// broken.
 ///
-/// Diesel's closes one if `KILL QUERY` interrupts its test at check-out, or if a thread that panics checks it in.
+/// Diesel's manager also closes a connection if `KILL QUERY` interrupts the checkout test, or if a panicking thread
+/// returns the connection.
 #[derive(Debug)]
 pub struct Manager {
     url: String,
@@ -46,7 +48,8 @@ impl ManageConnection for Manager {
     }
 
     fn is_valid(&self, conn: &mut MysqlConnection) -> Result<(), r2d2::Error> {
-        // Not Diesel's `ping`, which is a cached statement: interrupted, it would hang at its next use with libmariadb.
+        // Avoid Diesel's `ping`, which uses a cached statement. With libmariadb, a cached statement that was
+        // interrupted would hang at its next use.
         retry_on_error(|| sql_query(PING).execute(conn)).map(drop).map_err(r2d2::Error::QueryError)
     }
 
@@ -55,7 +58,7 @@ impl ManageConnection for Manager {
     }
 }
 
-/// With an observer. Also its session.
+/// Opens a connection with an [`Observer`], and returns it together with its session id.
 pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
     let mut conn = MysqlConnection::establish(url)?;
     let session = retry_on_error(|| sql_query("SELECT CONNECTION_ID() AS id").get_result::<Session>(&mut conn));
@@ -64,7 +67,7 @@ pub fn connect(url: &str) -> Result<(MysqlConnection, u64), ConnectionError> {
     Ok((conn, id))
 }
 
-/// `KILL QUERY` may interrupt some in a row.
+/// Runs `query` until it succeeds, up to 30 times, because `KILL QUERY` may interrupt several consecutive attempts.
 pub fn retry_on_error<T>(mut query: impl FnMut() -> QueryResult<T>) -> QueryResult<T> {
     const ATTEMPTS: u32 = 30;
     const ATTEMPTS_WITHOUT_PAUSE: u32 = 3;

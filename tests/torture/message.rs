@@ -1,6 +1,6 @@
-//! What a worker tells the parent: lines on its standard output.
+//! The messages that a worker sends to the parent process, one per line on its standard output.
 //!
-//! A pipe keeps what was written into it even when the writer is killed, so what a caller has learned is not lost.
+//! A pipe keeps its contents when the writer is killed, so a message that was sent is never lost.
 
 use std::{
     fmt,
@@ -19,26 +19,27 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
     Section(Report),
-    /// A session has begun.
+    /// The worker has opened a session with this id.
     Opened(u64),
-    /// A session is about to be killed from within.
+    /// A session is about to kill itself.
     SelfKill(SelfKill),
     GivenUp(GivenUp),
     Closed(Closed),
-    /// A thread has got its lock from another one of its process.
+    /// A `NamedLockPool` has passed a held lock from one section to the next.
     HandedOff,
-    /// All threads have stopped, and every connection is in the pool.
+    /// All threads are paused, and every connection is back in its pool.
     Idle,
     Violation(Violation),
 }
 
 impl Message {
     pub fn send(&self) {
-        // In one piece. A parent that is gone is noticed at the end of the standard input.
+        // Write the whole line at once. Errors are ignored, because the end of the standard input tells the worker that
+        // the parent has exited.
         let _ = io::stdout().lock().write_all(format!("{self}\n").as_bytes());
     }
 
-    /// `None` for a line that is not whole.
+    /// Parses a message. Returns `None` if the line is incomplete.
     pub fn read(line: &str) -> Option<Self> {
         let (what, rest) = line.split_once(' ').unwrap_or((line, ""));
         match what {
@@ -139,7 +140,7 @@ fn read_report(mut words: SplitAsciiWhitespace<'_>) -> Option<Report> {
     })
 }
 
-/// The word for a value on a command line and in a message.
+/// Returns the name that represents `value` on a command line and in a message.
 pub fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }

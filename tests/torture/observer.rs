@@ -1,4 +1,5 @@
-//! Sees what is sent on a connection, and so whether its session is killed from within, and after what.
+//! Records the statements that a connection sends. When a session kills itself or is closed, the observer reports its
+//! last statements to the parent process.
 
 use std::{collections::VecDeque, mem::ManuallyDrop, time::Duration};
 
@@ -18,20 +19,20 @@ use crate::{
     tasks::dropping::record_if_dropping,
 };
 
-/// As many attempts as this crate makes at a query. After that many, the query counts as failed.
+/// The number of attempts that this crate makes at a query before it treats the query as failed.
 const ATTEMPTS: usize = 20;
 
-/// So many statements are remembered, and so many of them told.
+/// An observer keeps the last `MAX_KEPT` statements, and includes the last `MAX_REPORTED` of them in a report.
 const MAX_KEPT: usize = 3 * ATTEMPTS;
 const MAX_REPORTED: usize = 8;
 
-/// Before the error of one that failed.
+/// Separates the text of a failed statement from its error message.
 const FAILED: &str = " FAILED: ";
 
-/// In the statements that close an async connection.
+/// Identifies the statement with which this crate closes an async connection.
 const CLOSE: &str = ":close_connection";
 
-/// So many characters of each: those about an exclusive lock have many names.
+/// Reported statements are cut to this many characters, because those for an exclusive lock list many names.
 const MAX_LENGTH: usize = 2_000;
 
 pub struct Observer {
@@ -50,9 +51,9 @@ struct Sent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StatementKind {
     GetLock,
-    /// The first statement for a permit.
+    /// The first statement of an acquire of a permit.
     Enter,
-    /// A later one.
+    /// Any later statement that tries to acquire a permit.
     TakeSlot,
     HolderQuery,
     SessionQuery,
@@ -97,14 +98,15 @@ impl Observer {
         sent.text += &error.map_or_else(String::new, |error| format!("{FAILED}{error}"));
     }
 
-    /// The time for a check-out was up while the pool tested this connection, perhaps once more because the test was
-    /// interrupted: deadpool drops it then.
+    /// Returns whether the last statement is a checkout test that is still running or has failed, in which case it will
+    /// be retried. If the checkout times out at that point, deadpool drops the connection.
     fn is_in_checkout_test(&self) -> bool {
         let has_succeeded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
         self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !has_succeeded(sent))
     }
 
-    /// Whether a statement is in flight, or is about to be repeated: after a failure, or after a look for a free slot.
+    /// Returns whether a statement is in flight, or is about to be repeated. A statement is repeated after a failure,
+    /// and after a search for a free permit.
     fn is_acquiring(&self) -> bool {
         let last = self.sent.back().filter(|sent| !sent.text.contains(CLOSE));
         last.is_some_and(|sent| {
@@ -112,13 +114,14 @@ impl Observer {
         })
     }
 
-    /// Whether an acquire had no clear response, and the lock is held: nobody can tell whether an outer section
-    /// acquired it.
+    /// Returns whether an acquire got no clear response although the session holds the lock. The crate then can't tell
+    /// whether an outer section had already acquired that lock.
     ///
-    /// If the first statement for a permit had a clear response, it is known what was held before, so the later ones
-    /// leave no doubt.
+    /// For a permit, only the first statement can leave this doubt. A clear response to that statement shows which
+    /// locks the session held before.
     ///
-    /// The statements show that the query got a response: one that was not is asked again, up to the bound.
+    /// The crate must also have received a response to the query that follows the acquire. It repeats a failed query up
+    /// to [`ATTEMPTS`] times, so fewer repetitions show that the query succeeded.
     fn was_in_doubt(&self) -> bool {
         let mut sent = self.sent.iter().rev().skip_while(|sent| sent.kind.is_query());
         let Some(Sent { kind: StatementKind::GetLock | StatementKind::Enter, text, .. }) = sent.next() else {
@@ -132,11 +135,11 @@ impl Observer {
         last.is_some_and(StatementKind::is_query) && in_a_row < ATTEMPTS && self.holds(text)
     }
 
-    /// Whether another session sees that this one holds a lock that it has asked for.
+    /// Returns whether the observed session holds any lock that the statement `get_lock` names.
     fn holds(&self, get_lock: &str) -> bool {
         let is_requested =
             |name: &&str| get_lock.contains(*name) || get_lock.contains(&format!("{:?}", name.as_bytes()));
-        // On a connection of its own each time, which the fault injector may interrupt, too.
+        // The fault injector may interrupt this check too, so retry it, with a new connection each time.
         let held = retry_on_error(|| {
             let broken = |error: ConnectionError| Error::QueryBuilderError(error.into());
             let mut conn = MysqlConnection::establish(&self.url).map_err(broken)?;
@@ -157,7 +160,7 @@ impl Observer {
     }
 }
 
-/// A connection that was owned is closed.
+/// An observer is dropped together with its connection, so this reports that the connection was closed.
 impl Drop for Observer {
     fn drop(&mut self) {
         let connection = self.connection;
@@ -175,13 +178,15 @@ impl Drop for Observer {
 impl Instrumentation for Observer {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         match event {
-            // The probe of the statement cache follows any failure, and says nothing about it.
+            // Ignore the crate's probe of the statement cache. The probe follows every failed statement, so it gives no
+            // information about the failure.
             InstrumentationEvent::StartQuery { query, .. } | InstrumentationEvent::FinishQuery { query, .. }
                 if query.to_string().contains("@diesel_named_lock_probe") => {}
             InstrumentationEvent::StartQuery { query, .. } => {
                 let text = query.to_string();
                 if text.contains(CLOSE) && self.is_acquiring() && !record_if_dropping(self.connection) {
-                    // A pool continued the acquire of a dropped task, and nobody else wanted the lock.
+                    // A `NamedLockPool` continued the acquire of a dropped task, and now closes the connection because
+                    // no other task wants the lock.
                     self.killed = true;
                     Message::GivenUp(GivenUp { connection: self.connection, free_after: Duration::ZERO }).send();
                 }
@@ -196,7 +201,8 @@ impl Instrumentation for Observer {
     }
 }
 
-/// A check-out that ends between two attempts of the pool's test ends in that test, too.
+/// Tests `Observer::is_in_checkout_test`. A pool retries a failed ping, so the time between two attempts must count as
+/// part of the checkout test.
 pub fn trial() -> Trial {
     Trial::test("observer_treats_a_checkout_test_as_running_until_its_ping_succeeds", || {
         let interrupted = Error::QueryBuilderError("interrupted".into());
@@ -208,7 +214,7 @@ pub fn trial() -> Trial {
             (&[Some(None)], false),
             (&[Some(Some(&interrupted)), Some(None)], false),
         ] {
-            // Not dropped: it would tell that its connection is closed.
+            // Dropping the observer would print a message that its connection was closed.
             let mut observer = ManuallyDrop::new(Observer::new(0, ""));
             for finished in sent {
                 observer.sent(format!("{PING} -- binds: []"));

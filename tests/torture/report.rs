@@ -1,4 +1,4 @@
-//! What a run comes to, for people.
+//! Prints the summary of a run.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -18,7 +18,7 @@ use crate::{
     violation::{Kind, Violation},
 };
 
-/// As much evidence as somebody reads.
+/// The maximum number of violations of each kind that are printed.
 const SHOWN: usize = 5;
 
 pub struct Summary {
@@ -79,7 +79,7 @@ impl Summary {
         self.history.reports.iter().filter(is_theirs).filter(|report| report.outcome.ran()).count()
     }
 
-    /// How many sections over permits, and over a lock that is shared or exclusive, have begun.
+    /// Describes how many sections started with permits, with a shared lock and with an exclusive lock.
     fn permits(&self) -> String {
         let begun = self.history.events.iter().filter(|event| event.kind == "enter" && capacity(&event.name) > 1);
         let begun: Vec<_> = begun.map(|event| (event.name == SHARED, event.weight)).collect();
@@ -92,14 +92,13 @@ impl Summary {
         format!("{one} sections had one, {several} had several; {shared} shared a lock, {exclusive} had it alone")
     }
 
-    /// How many sections have left events, and no report.
+    /// Counts the sections that wrote events but sent no report.
     fn count_unreported(&self) -> usize {
         let reported: HashSet<u64> = self.history.reports.iter().map(|report| report.section.0).collect();
         let begun: HashSet<u64> = self.history.events.iter().map(|event| event.section).collect();
         begun.difference(&reported).count()
     }
 
-    /// Evidence, some of each kind.
     pub fn print_violations(&self) {
         let mut shown: BTreeMap<Kind, usize> = BTreeMap::new();
         for violation in &self.violations {

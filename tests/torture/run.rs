@@ -1,4 +1,5 @@
-//! One run: workers, a fault injector, checkpoints, and the checker at the end.
+//! Performs one run: starts the workers, injects faults, checks for leaks at checkpoints, and finally calls the
+//! checker.
 
 use std::{
     error::Error,
@@ -23,7 +24,7 @@ use crate::{
     worker::WorkerOptions,
 };
 
-/// In a long run, shows that it makes progress.
+/// A progress line is printed each time this many faults have been scheduled.
 const PROGRESS_INTERVAL: u32 = 1_000;
 
 #[derive(Debug, Clone)]
@@ -32,28 +33,28 @@ pub struct Settings {
     pub seed: u64,
     pub processes: u8,
     pub threads: u8,
-    /// Besides, in each process: tasks of an async runtime, whose sections are dropped now and then.
+    /// The number of async tasks in each process. Some of their futures are dropped.
     pub tasks: u8,
-    /// And so many threads that campaign to lead.
+    /// The number of threads in each process that campaign for leadership.
     pub leaders: u8,
-    /// In each process's pool.
+    /// The size of each connection pool.
     pub connections: u32,
-    /// It ends when so many sections came to run, and there have been so many faults.
+    /// The run ends once `sections` sections have run and `faults` faults have been injected.
     pub sections: usize,
     pub faults: usize,
     pub fault_set: FaultSet,
     /// The mean time between two faults.
     pub fault_interval: Duration,
-    /// From one checkpoint to the next, in faults (or, without a fault injector, in the time of so many).
+    /// The number of scheduled faults between two checkpoints. Faults are scheduled even if `fault_set` injects none.
     pub checkpoint: u32,
     pub short_timeouts: bool,
-    /// A lock that is held for so long while no section runs, has leaked.
+    /// A lock has leaked if it stays held for this long while no section runs.
     pub leak_timeout: Duration,
-    /// A section of each process succeeds at least this often.
+    /// Each process must complete a section successfully at least this often.
     pub recovery_timeout: Duration,
-    /// The server has at most this many sessions for each process.
+    /// The maximum number of sessions on the server, per worker process.
     pub sessions: usize,
-    /// Well before that it has come to an end, also on a busy machine.
+    /// The run fails if it takes longer than this. A correct run ends much sooner, even on a busy machine.
     pub time_limit: Duration,
 }
 
@@ -67,7 +68,7 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
         Supervisor::start((0..settings.processes).map(|process| worker_options(server, settings, process)))?;
 
     inject_faults(settings, &mut fault_injector, &mut supervisor)?;
-    // If something was found, workers may be gone or hang.
+    // Skip the last checkpoint after a violation, because workers may have exited or may hang.
     if supervisor.violations.is_empty() {
         checkpoint(settings, &mut fault_injector, &mut supervisor)?;
     }
@@ -97,7 +98,8 @@ pub fn run(server: &Server, settings: &Settings) -> Result<Summary, Box<dyn Erro
     })
 }
 
-/// The processes differ in how they come to their connections.
+/// Returns the options for one worker. The workers differ in their transport, their use of `NamedLockPool`, and whether
+/// they test connections at checkout.
 fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOptions {
     let url = if process.is_multiple_of(2) { server.url() } else { server.tcp_url() };
     let lock_pool_threads = match (settings.locking, process % 4) {
@@ -122,7 +124,7 @@ fn worker_options(server: &Server, settings: &Settings, process: u8) -> WorkerOp
     }
 }
 
-/// Until there was enough of everything, or something was found.
+/// Injects faults until the run has had enough sections and faults, or until a violation is found.
 fn inject_faults(
     settings: &Settings,
     fault_injector: &mut FaultInjector,
@@ -178,7 +180,8 @@ fn check_availability(
     Ok(())
 }
 
-/// Whether every worker paused, and no lock was held then. All connections are in their pools.
+/// Pauses the workers, so that all connections return to their pools, and looks for leaked locks and missing sessions.
+/// Returns whether every worker paused and no lock was held.
 fn checkpoint(
     settings: &Settings,
     fault_injector: &mut FaultInjector,
@@ -187,7 +190,8 @@ fn checkpoint(
     if !supervisor.pause() {
         return Ok(false);
     }
-    // Known before the look, so that one which has only just begun is not missed.
+    // Read the workers' messages before listing the server's sessions. In the opposite order, a session that opened in
+    // between would be recorded as gone.
     supervisor.poll();
     supervisor.record_gone_sessions(&fault_injector.sessions(Target::Any, 0)?);
     let leaks = leaks::find(&mut fault_injector.conn, settings.leak_timeout)?;

@@ -1,4 +1,4 @@
-//! Does what a plan says, and tells the parent what came of it.
+//! Runs a planned section on a blocking connection, and reports the result to the parent process.
 
 use std::{
     any::Any,
@@ -19,18 +19,19 @@ use crate::{
     workload::{End, Plan},
 };
 
-/// One thread of a worker.
+/// Runs the sections of one worker thread.
 #[derive(Debug, Clone, Copy)]
 pub struct SectionRunner<'l> {
     pub process: u8,
     pub life: u16,
     pub thread: u8,
     pub locking: Locking,
-    /// Where it queues for its sections, if it does.
+    /// The `NamedLockPool` that this thread uses for its sections, if it uses one.
     pub locks: Option<&'l Locks>,
 }
 
-/// What a work panics with that is to panic. Unlike `panic!`, this prints nothing.
+/// The payload of a panic that the plan requires. It is thrown with `resume_unwind`, which prints nothing, unlike
+/// `panic!`.
 pub struct PlannedPanic;
 
 impl SectionRunner<'_> {
@@ -38,9 +39,9 @@ impl SectionRunner<'_> {
         SectionId::new(self.process, self.life, self.thread, number)
     }
 
-    /// Runs a section and what is inside of it. `connection` is its session, if known.
+    /// Runs the section of `plan`, including its inner section. `connection` is the session id, if it is known.
     ///
-    /// Panics on if the inner section was to panic: through the outer one.
+    /// A panic is reported and then resumed, so that a panic in an inner section can unwind through the outer section.
     pub fn run_plan(self, mode: SectionMode<'_>, plan: &Plan, mut connection: Option<u64>) {
         let (begun, mut waited) = (Instant::now(), None);
         let via_lock_pool = matches!(mode, SectionMode::PoolClosure(_) | SectionMode::PoolGuard(..));
@@ -79,7 +80,8 @@ impl SectionRunner<'_> {
         }
     }
 
-    /// A read-modify-write of the counter of every lock that it has alone, with nothing but the locks to protect it.
+    /// Reads and then increments the counter of each lock that the section holds exclusively. Only the locks protect
+    /// these updates.
     fn work(self, conn: &mut Conn, plan: &Plan, connection: Option<u64>) -> Result<(), WorkError> {
         let (shares, counters) = (plan.subject.shares(), plan.subject.counters());
         let section = self.section_id(plan.number).0;
@@ -92,7 +94,7 @@ impl SectionRunner<'_> {
         for (name, value) in counters.iter().zip(read) {
             write_counter(conn, name, section, value + 1)?;
         }
-        // Only now, for it may be over the same counters.
+        // Run the inner section after the writes, because it may update the same counters.
         if let Some(inner) = &plan.inner {
             let (mode, connection) = match self.locks {
                 Some(locks) if inner.own_connection => (SectionMode::PoolClosure(locks), None),
@@ -109,13 +111,11 @@ impl SectionRunner<'_> {
         }
     }
 
-    /// Runs a section, and takes the panics that were to be.
     pub fn run_plan_catching_panic(self, mode: SectionMode<'_>, plan: &Plan, connection: Option<u64>) {
         let result = catch_unwind(AssertUnwindSafe(|| self.run_plan(mode, plan, connection)));
         result.unwrap_or_else(|panic| self.report_unplanned_panic(plan, &*panic));
     }
 
-    /// No other panic than one that was to be.
     pub fn report_unplanned_panic(self, plan: &Plan, panic: &(dyn Any + Send)) {
         if !panic.is::<PlannedPanic>() {
             let text = panic.downcast_ref::<String>().cloned();

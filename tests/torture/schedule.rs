@@ -1,4 +1,4 @@
-//! Which fault comes when, and whom it hits: all of it from the seed.
+//! Derives the kind, the time and the victim of each fault from the seed.
 
 use std::{fmt, time::Duration};
 
@@ -8,18 +8,21 @@ use fastrand::Rng;
 pub enum Fault {
     KillConnection(Target),
     KillQuery(Target),
-    /// Some `KILL QUERY` with pauses, so that each hits another statement of the same session.
+    /// Sends several `KILL QUERY` statements with pauses, so that each interrupts a different statement of the same
+    /// session.
     Burst(Target),
-    /// `KILL QUERY` so often in a row, to hit a moment that is short.
+    /// Sends many `KILL QUERY` statements without a pause, in order to hit a short time window. The report calls this a
+    /// "rain".
     Batch(Target),
-    /// `KILL QUERY` of the waiters at the very moment when one of them is granted the lock: it may hold the lock then.
+    /// Sends `KILL QUERY` to a lock's waiters just as one of them is granted the lock. That waiter may hold the lock
+    /// even though it was interrupted.
     Grant,
     KillWorker,
     StopWorker,
     StopServer,
 }
 
-/// Which sessions a fault is for. If there is none at the moment, it hits any.
+/// The kind of session that a fault should hit. If there is no such session at the moment, the fault hits any session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Target {
     Any,
@@ -30,24 +33,24 @@ pub enum Target {
 
 #[derive(Debug, Clone, Copy)]
 pub struct PlannedFault {
-    /// After the one before.
+    /// The delay since the previous fault.
     pub after: Duration,
     pub fault: Fault,
-    /// The victim's place among those there are; the remainder counts.
+    /// Selects the victim: this number, modulo the number of candidates, is the victim's index.
     pub victim: usize,
-    /// For how long, if that matters.
+    /// How long `StopWorker` or `StopServer` pauses its process.
     pub time: Duration,
-    /// How many interruptions make a burst.
+    /// The number of `KILL QUERY` statements in a `Burst`.
     pub interrupts: usize,
-    /// At most, between two of them.
+    /// The pause before each `KILL QUERY` of a `Burst`.
     pub gap: Duration,
 }
 
-/// What a fault injector may do.
+/// The faults that a run may inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultSet {
     None,
-    /// Only `KILL QUERY`, and plenty of it.
+    /// Only the faults that send several `KILL QUERY` statements or interrupt a grant.
     Queries,
     All,
 }

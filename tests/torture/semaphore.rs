@@ -1,4 +1,7 @@
-//! Permits and shared locks by hand: slots behind a turnstile, right as long as nobody kills anything.
+//! Permits and shared locks with hand-written SQL, for testing the checker.
+//!
+//! Each permit is a named lock, called a *slot*. A session holds another named lock, the *turnstile*, while it collects
+//! its slots. Apart from the deliberate bugs, this is correct as long as no statement or session is killed.
 
 use std::{
     thread,
@@ -12,12 +15,13 @@ use crate::{
     subject::Subject,
 };
 
-/// So many may share a lock. (Of this crate's, 64 may; an exclusive section would take long.)
+/// The number of sections that can share a lock. The crate allows 64, but acquiring that many slots one by one would
+/// make an exclusive section slow.
 const SHARED_SLOTS: usize = 8;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What is held then.
+/// Acquires the locks for `subject`, and returns the names of those that the session now holds.
 pub fn acquire(
     locking: Locking,
     conn: &mut Conn,
@@ -62,7 +66,7 @@ pub fn acquire(
     }
 }
 
-/// Moves the slots that are free to those that are held.
+/// Acquires free slots without waiting, and moves them from `slots` to `held` until `wanted` slots are held.
 fn take_free(locking: Locking, conn: &mut Conn, slots: &mut Vec<String>, held: &mut Vec<String>, wanted: usize) {
     slots.retain(|slot| {
         let is_taken = held.len() < wanted && get_lock(locking, conn, slot, Duration::ZERO);

@@ -1,4 +1,4 @@
-//! What a section is over: named locks, permits, or a lock that is shared or exclusive.
+//! Describes what a section acquires: named locks, permits, or a `SharedLock` in shared or exclusive mode.
 
 use std::{iter, sync::LazyLock};
 
@@ -9,17 +9,17 @@ use diesel_named_lock::{
 
 use crate::tables::NAMES;
 
-/// Permits, and their number: so few that sections wait for them.
+/// The name and the number of permits of each semaphore. The numbers are small so that sections have to wait.
 pub const PERMITS: [(&str, u32); 2] = [("torture:two", 2), ("torture:three", 3)];
 
-/// A lock that is shared or exclusive.
+/// The name of the `SharedLock`.
 pub const SHARED: &str = "torture:shared";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// All of these [`NAMES`], in no order.
+    /// The section acquires all of these locks, which are taken from [`NAMES`] and are not sorted.
     Locks(Vec<&'static str>),
-    /// So many of these [`PERMITS`].
+    /// The section acquires `wanted` permits from one of the semaphores in [`PERMITS`].
     Permits {
         name: &'static str,
         wanted: u32,
@@ -28,14 +28,14 @@ pub enum Subject {
     Exclusive,
 }
 
-/// How much of a lock a section holds, out of its [`capacity`].
+/// The part of a lock's [`capacity`] that one section holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
     pub name: &'static str,
     pub weight: u32,
 }
 
-/// How much of a lock can be held at once.
+/// Returns how many sections can hold the lock at once if each holds the smallest share.
 pub fn capacity(name: &str) -> u32 {
     let permits = PERMITS.iter().find(|(permits, _)| *permits == name).map(|(_, count)| *count);
     permits.unwrap_or(if name == SHARED { SharedLock::MAX_SHARED } else { 1 })
@@ -70,7 +70,7 @@ impl Subject {
         }
     }
 
-    /// The counters that nobody else changes: of those that it has alone.
+    /// Returns the counters that the section may update, which are those of the locks that it holds exclusively.
     pub fn counters(&self) -> Vec<&'static str> {
         match self {
             Self::Locks(names) => names.clone(),
@@ -79,13 +79,12 @@ impl Subject {
         }
     }
 
-    /// Whether both are over the same lock, or one of them.
     pub fn has_common_lock(&self, other: &Self) -> bool {
         let others = other.shares();
         self.shares().iter().any(|share| others.iter().any(|other| other.name == share.name))
     }
 
-    /// The [kinds](kind) of the locks that its session holds, in alphabetical order.
+    /// Returns the [`kind`] of each lock that the session should hold during the section, in alphabetical order.
     pub fn kinds(&self) -> Vec<&'static str> {
         let mut kinds = match self {
             Self::Locks(names) => names.clone(),
@@ -97,7 +96,8 @@ impl Subject {
         kinds
     }
 
-    /// The turnstile and the slots behind it. Empty if it is over named locks.
+    /// Returns the named locks that implement permits or a `SharedLock`: first the turnstile, on which waiters queue,
+    /// and then one slot per permit. The list is empty for `Subject::Locks`.
     pub fn turnstile_and_slots(&self) -> &'static [String] {
         let name = match self {
             Self::Locks(_) => return &[],
@@ -109,7 +109,8 @@ impl Subject {
     }
 }
 
-/// Of a slot, the name without its number: a section may have any of them.
+/// Strips the number from the name of a permit's slot, because a section may get any slot. Other lock names are
+/// returned unchanged.
 pub fn kind(lock: &str) -> &str {
     match lock.rsplit_once('#') {
         None | Some((_, "wait")) => lock,
@@ -127,12 +128,12 @@ fn lock_names(name: &str, count: u32) -> Vec<String> {
     iter::once(format!("{name}#wait")).chain(slots).collect()
 }
 
-/// Every lock of the server that a section may hold.
+/// Returns the name of every server lock that a section may hold.
 pub fn all_locks() -> impl Iterator<Item = &'static str> {
     NAMES.into_iter().chain(LOCK_GROUPS.iter().flatten().map(String::as_str))
 }
 
-/// Those that are held often.
+/// Returns the names of the locks that are held most often.
 pub fn busy_locks() -> Vec<&'static str> {
     let busiest = |group: &'static Vec<String>| group.iter().take(4).map(String::as_str);
     NAMES.into_iter().chain(LOCK_GROUPS.iter().flat_map(busiest)).collect()

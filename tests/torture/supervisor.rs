@@ -1,4 +1,4 @@
-//! The worker processes, as the parent has them.
+//! Starts and controls the worker processes, and collects their messages.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,10 +20,11 @@ use crate::{
     worker::{HANG_TIMEOUT, WorkerOptions},
 };
 
-/// More than a worker waits before it says by itself that it hangs.
+/// How long to wait for a worker to pause or exit. This is longer than [`HANG_TIMEOUT`], so that a worker can report a
+/// hang itself first.
 const WORKER_TIMEOUT: Duration = HANG_TIMEOUT.saturating_add(Duration::from_secs(90));
 
-/// For the ends of workers that may hang.
+/// How long to wait for the workers to exit after a violation, when some of them may hang.
 const EXIT_TIMEOUT_AFTER_VIOLATION: Duration = Duration::from_secs(5);
 
 pub struct Supervisor {
@@ -31,19 +32,19 @@ pub struct Supervisor {
     inbox: Receiver<(u8, u16, Message)>,
     outbox: Sender<(u8, u16, Message)>,
     pub reports: Vec<Report>,
-    /// How many of the sections came to run.
+    /// The number of sections whose closure ran.
     pub ran: usize,
     /// When a section of each process last succeeded.
     pub succeeded: Vec<Instant>,
     pub hand_offs: usize,
     pub violations: Vec<Violation>,
-    /// Which process, in which life, has opened which session.
+    /// Maps each session id to the `process` and `life` of the worker that opened the session.
     sessions: HashMap<u64, (u8, u16)>,
     pub killed: Vec<SelfKill>,
     pub closed: Vec<Closed>,
     pub gone: Vec<Gone>,
     pub given_up: Vec<GivenUp>,
-    /// The last life of each process that said that it is idle.
+    /// For each process, the `life` (restart count) in which it reported that it is idle, if it has.
     idle: Vec<Option<u16>>,
 }
 
@@ -78,7 +79,7 @@ impl Supervisor {
         })
     }
 
-    /// Takes in what the workers have told, and looks whether they are alive.
+    /// Handles the pending messages, and records a violation for each worker that has exited unexpectedly.
     pub fn poll(&mut self) {
         while let Ok(message) = self.inbox.try_recv() {
             self.handle_message(message);
@@ -111,7 +112,8 @@ impl Supervisor {
         }
     }
 
-    /// Until no worker runs a section and all connections are in their pools. `false` if it does not come to that.
+    /// Pauses the workers, and waits until all sections have ended and all connections are back in their pools. Returns
+    /// `false` if the wait times out or another violation is found.
     pub fn pause(&mut self) -> bool {
         self.idle.fill(None);
         self.workers.iter_mut().for_each(|worker| worker.send_command(control::PAUSE));
@@ -143,7 +145,8 @@ impl Supervisor {
         self.workers.iter_mut().for_each(|worker| worker.send_command(control::GO));
     }
 
-    /// `kill -9`, and a new one in its place. Its threads' sections have no end.
+    /// Kills a worker with `SIGKILL`, and starts a replacement. The sections that the worker was running are never
+    /// reported.
     pub fn replace(&mut self, victim: usize) -> io::Result<()> {
         let victim = victim % self.workers.len();
         let worker = &mut self.workers[victim];
@@ -156,14 +159,14 @@ impl Supervisor {
         Ok(())
     }
 
-    /// `SIGSTOP`, and `SIGCONT` after this time.
+    /// Pauses a worker with `SIGSTOP`, and resumes it after `time`.
     pub fn stop_for(&mut self, victim: usize, time: Duration) {
         let victim = victim % self.workers.len();
         let _stopped = Stopped::new(self.workers[victim].child.id());
         thread::sleep(time);
     }
 
-    /// Takes note of the sessions that are no more, by those that are there.
+    /// Records each of the workers' sessions that is not in `present` as gone.
     pub fn record_gone_sessions(&mut self, present: &[u64]) {
         let present: HashSet<u64> = present.iter().copied().collect();
         let gone = self.sessions.iter().filter(|(connection, _)| !present.contains(connection));
@@ -171,10 +174,10 @@ impl Supervisor {
         self.sessions.retain(|connection, _| present.contains(connection));
     }
 
-    /// Lets every worker finish the sections it is at.
+    /// Stops the workers, and waits for them to finish their current sections.
     pub fn end(&mut self) {
         self.workers.iter_mut().for_each(|worker| worker.input = None);
-        // If something was found, that is what matters.
+        // A violation has already decided the result of the run, so don't wait long in that case.
         let deadline =
             Instant::now() + if self.violations.is_empty() { WORKER_TIMEOUT } else { EXIT_TIMEOUT_AFTER_VIOLATION };
         for index in 0..self.workers.len() {
@@ -223,11 +226,11 @@ impl Worker {
     }
 
     fn send_command(&mut self, command: &str) {
-        // Of one that is gone, `poll` tells.
+        // Ignore write errors, because `Supervisor::poll` reports a worker that has exited.
         let _ = self.input.as_mut().map(|input| writeln!(input, "{command}"));
     }
 
-    /// Whether it ended well; `None` if it did not end.
+    /// Returns whether the worker exited successfully, or `None` if it is still running at the deadline.
     fn wait_for_exit(&mut self, deadline: Instant) -> Option<bool> {
         loop {
             match self.child.try_wait() {
@@ -239,7 +242,7 @@ impl Worker {
         }
     }
 
-    /// All that it has told is in the inbox afterwards.
+    /// Kills the worker, and waits until all of its messages have reached the supervisor's inbox.
     fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -253,7 +256,7 @@ impl Drop for Worker {
     }
 }
 
-/// A process that is stopped, and continues however the stopping ends.
+/// Pauses a process with `SIGSTOP`, and resumes it when this value is dropped.
 pub struct Stopped(Option<Pid>);
 
 impl Stopped {

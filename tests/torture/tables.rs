@@ -1,4 +1,5 @@
-//! The tables whose order the server decides.
+//! The tables in which sections record what they do. The server assigns the row ids, so they order the rows of all
+//! processes.
 
 use diesel::{
     MysqlConnection,
@@ -15,14 +16,15 @@ use crate::{
     subject::{SHARED, Share},
 };
 
-/// The locks, and their counters.
+/// The names of the locks. Each lock protects a counter with the same name.
 pub const NAMES: [&str; 5] = ["torture:a", "torture:b", "torture:c", "torture:d", LEADER];
 
-/// Who leads. Nobody else takes this lock; sections are over the [others](SECTIONS).
+/// The lock of the leader election. Ordinary sections only use the first [`SECTION_LOCKS`] entries of [`NAMES`], which
+/// exclude this lock.
 pub const LEADER: &str = "torture:leader";
 pub const SECTION_LOCKS: usize = NAMES.len() - 1;
 
-/// As this crate ships it.
+/// The crate's own migration for the table of fencing tokens.
 const FENCES: &str = include_str!("../../migrations/00000000000001-namedlock_create_named_lock_fences/up.sql");
 
 diesel::table! {
@@ -56,7 +58,8 @@ diesel::table! {
 
 diesel::define_sql_function! { fn connection_id() -> Unsigned<BigInt>; }
 
-/// MyISAM knows no transactions: an event is there at once for all, and no roll-back takes it away.
+/// `events` uses MyISAM, which has no transactions. An event is therefore visible to all sessions immediately, and a
+/// rollback doesn't remove it.
 const TABLES: &str = "
     DROP TABLE IF EXISTS events, writes, counters, named_lock_fences;
     CREATE TABLE events (
@@ -86,7 +89,8 @@ pub fn create(conn: &mut MysqlConnection) -> QueryResult<()> {
     Ok(())
 }
 
-/// With the connection id as the server knows it, not as we believe it.
+/// Returns the statement that inserts an event. It uses `CONNECTION_ID()`, so the row names the session that really
+/// wrote it.
 pub fn event<'a>(section: u64, share: Share, kind: &'a str) -> impl QueryFragment<Mysql> + QueryId + Send + 'a {
     let row = (
         events::section.eq(section),
@@ -98,7 +102,7 @@ pub fn event<'a>(section: u64, share: Share, kind: &'a str) -> impl QueryFragmen
     diesel::insert_into(events::table).values(row)
 }
 
-/// Sets the counter of a lock.
+/// Returns the statement that sets the counter of the lock `name`.
 pub fn update(name: &str, section: u64, value: i64) -> impl QueryFragment<Mysql> + QueryId + Send + '_ {
     diesel::update(counters::table.find(name)).set((counters::value.eq(value), counters::section.eq(section)))
 }
@@ -120,7 +124,8 @@ pub struct Value {
 
 pub const READ_COUNTER: &str = "SELECT value FROM counters WHERE name = ?";
 
-/// Not as a cached statement: killed after its columns were announced, it would hang at its next use with libmariadb.
+/// Reads a counter without using the statement cache. With libmariadb, a cached statement hangs at its next use if it
+/// was interrupted after the server had sent its column definitions.
 pub fn read_counter<C: LoadConnection<Backend = Mysql>>(conn: &mut C, name: &str) -> QueryResult<i64> {
     let row: Value = sql_query(READ_COUNTER).bind::<Text, _>(name).get_result(conn)?;
     Ok(row.value)
@@ -138,7 +143,7 @@ pub fn write_counter<C: LoadConnection<Backend = Mysql>>(
     }
 }
 
-/// All rows, in the server's order.
+/// Loads all three tables. Events and writes are in the order in which the server wrote them.
 pub fn load(conn: &mut MysqlConnection) -> QueryResult<History> {
     Ok(History {
         events: events::table.order(events::id).load(conn)?,

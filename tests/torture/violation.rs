@@ -1,4 +1,4 @@
-//! What must not happen.
+//! The violations that make a run fail.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use clap::ValueEnum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
-    /// More sections over one lock ran at the same time than may: two, or more than there are permits.
+    /// More sections held a lock at the same time than it allows: two for a named lock, or more than there are permits.
     Overlap,
-    /// A section was told that it was alone, and was not.
+    /// A section's result confirmed that it held the lock throughout, but the section overlapped with another.
     FalseOk,
-    /// An update was overwritten by somebody who had not seen it, or is not there although its section was `Ok`.
+    /// An update was overwritten by a section that had not read it, or is missing although its section returned `Ok`.
     LostUpdate,
-    /// A session that runs no section holds a lock, a slot or a turnstile.
+    /// A session holds a lock outside any section. This includes the locks that implement permits.
     Leak,
-    /// A waiter was not woken long after its timeout, or a worker did not come to an end.
+    /// A wait continued long after its timeout, or a worker did not finish.
     NeverWoken,
-    /// A waiter was told "not free in time" before its time.
+    /// An acquire returned `Timeout` before its timeout had expired.
     TooEarly,
-    /// A section failed on a session that nobody had harmed.
+    /// A section failed, and no injected fault explains the failure.
     Unprovoked,
-    /// A session was killed or closed although nothing but `KILL QUERY` had interrupted it.
+    /// A session was killed or closed, although it had no fault other than `KILL QUERY`.
     HealthyKilled,
-    /// No section of a process succeeded for too long, although every fault is brief.
+    /// A process went too long without a successful section, although every fault is brief.
     NoRecovery,
     /// The server had more sessions than the pools allow for.
     TooManySessions,
-    /// Something else that no section may do: panic by itself, say.
+    /// Any other event that should never happen, such as an unplanned panic.
     Impossible,
 }
 
@@ -34,7 +34,7 @@ pub enum Kind {
 pub struct Violation {
     pub kind: Kind,
     pub what: String,
-    /// The evidence.
+    /// The rows, reports and statements that are printed as evidence.
     pub rows: Vec<String>,
 }
 

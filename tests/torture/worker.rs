@@ -1,4 +1,4 @@
-//! A worker process: a pool, and threads that run sections until the parent says stop.
+//! A worker process, whose threads run sections until the parent process stops it.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ use crate::{
     workload::{Plan, Planner},
 };
 
-/// What the parent wants of a worker: its command line.
+/// The command line with which the parent starts a worker.
 #[derive(Debug, Clone, Parser)]
 pub struct WorkerOptions {
     #[arg(long)]
@@ -37,6 +37,7 @@ pub struct WorkerOptions {
     pub seed: u64,
     #[arg(long)]
     pub process: u8,
+    /// How often this worker has been killed and restarted.
     #[arg(long)]
     pub life: u16,
     #[arg(long)]
@@ -47,24 +48,24 @@ pub struct WorkerOptions {
     pub leaders: u8,
     #[arg(long)]
     pub connections: u32,
-    /// So many of the threads take their sections through a `NamedLockPool`.
+    /// The number of threads that run their sections through a `NamedLockPool`.
     #[arg(long)]
     pub lock_pool_threads: u8,
-    /// Leave out the pool's test at check-out.
     #[arg(long)]
     pub skip_checkout_test: bool,
     #[arg(long)]
     pub locking: Locking,
-    /// Only short timeouts.
     #[arg(long)]
     pub short_timeouts: bool,
 }
 
-/// A section, or the wait for a connection, that takes longer has hung, also on a busy machine.
+/// A section that takes longer than this, including its wait for a connection, is considered hung. The limit allows for
+/// a busy machine.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 pub fn run(options: &WorkerOptions) {
-    // A parent that is killed while this process is stopped could not end it otherwise.
+    // Have the kernel kill this worker when the parent dies. Otherwise, a worker that is paused by `SIGSTOP` at that
+    // moment would never exit.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
 
@@ -78,7 +79,6 @@ pub fn run(options: &WorkerOptions) {
         .build(Manager::new(&options.url))
         .expect("a pool");
     let locks = NamedLockPool::builder(pool).event_handler(Box::new(HandOffReporter));
-    // In every other process.
     let locks = if options.process % 2 == 1 { locks.group_confirmation() } else { locks }.build();
     let workers = usize::from(options.threads + options.tasks + options.leaders);
     let (control, watchdog) = (Control::new(workers), Watchdog::new(workers));
@@ -97,13 +97,15 @@ pub fn run(options: &WorkerOptions) {
             scope.spawn(move || leaders::lead(options, thread, control, watchdog));
         }
         scope.spawn(|| watchdog.exit_on_hang(options, &control));
-        // Here, so that the end of the input is noticed whatever the threads do.
+        // Read commands on the main thread, so that the worker notices the end of its input even if other threads are
+        // blocked.
         control.read_commands();
     });
     wait_until_connected(locks.pool());
 }
 
-/// What OpenSSL cleans up at the end of a process crashes a thread of the pool that is connecting.
+/// Waits until the pool has opened all of its connections. OpenSSL's cleanup at process exit can crash a pool thread
+/// that is still connecting.
 fn wait_until_connected(pool: &Pool<Manager>) {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -160,10 +162,10 @@ fn run_on_checked_out_connection(pool: &Pool<Manager>, runner: SectionRunner<'_>
     }
 }
 
-/// Since when each thread has been at its section.
+/// Detects hangs by tracking when each thread started its current section.
 pub struct Watchdog {
     start: Instant,
-    /// Milliseconds after `start`; 0: at none.
+    /// When each thread's current section began, in milliseconds after `start`. The value is 0 between sections.
     started_at: Vec<AtomicU64>,
     numbers: Mutex<Vec<u32>>,
 }
@@ -190,7 +192,7 @@ impl Watchdog {
         self.started_at[usize::from(thread)].store(0, Ordering::Relaxed);
     }
 
-    /// Ends the process when a thread hangs: nothing else could end it.
+    /// Reports a thread that hangs and exits the process, because there is no other way to end that thread.
     fn exit_on_hang(&self, options: &WorkerOptions, control: &Control) {
         while control.is_running() {
             thread::sleep(Duration::from_millis(100));

@@ -1,4 +1,4 @@
-//! Which sections a thread runs: drawn from its seed.
+//! Generates the random sections that a thread runs. The same seed gives the same sections.
 
 use std::time::Duration;
 
@@ -10,62 +10,58 @@ use crate::{
     worker::WorkerOptions,
 };
 
-/// One section, with what happens inside.
+/// Describes one section and the work that it does.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub number: u32,
     pub subject: Subject,
-    /// `None`: for ever.
+    /// `None` means that the section waits forever.
     pub timeout: Option<Duration>,
     pub reentrant: bool,
-    /// The work is inside a transaction.
+    /// Whether the work runs inside a transaction.
     pub transaction: bool,
-    /// The work opens a transaction, or a savepoint, and leaves it open.
+    /// Whether the work opens a transaction or a savepoint, and leaves it open.
     pub leaves_open: bool,
-    /// Between reading and writing.
+    /// How long the work sleeps between reading and writing the counters.
     pub delay: Option<Duration>,
     pub end: End,
     pub inner: Option<Box<Plan>>,
-    /// A panic of the inner section ends there.
     pub catches_inner_panic: bool,
-    /// It is inside of another section over one of its locks.
+    /// Whether this section runs inside another section that holds one of the same locks.
     pub nested_in_same_lock: bool,
-    /// It is inside of another section, and queues for a connection of its own, if its thread queues at all.
+    /// Whether this inner section gets a separate connection from the `NamedLockPool`. This has no effect on a thread
+    /// that doesn't use that pool.
     pub own_connection: bool,
-    /// A thread runs it by a guard instead of a closure.
+    /// If this is set, a blocking thread runs the section with a guard instead of a closure.
     pub guarded: Option<Guarded>,
 }
 
-/// A guard, which goes to another thread for its work.
+/// The plan for a guard, which moves to another thread to do its work.
 #[derive(Debug, Clone, Copy)]
 pub struct Guarded {
-    /// Before, it is watched for so long.
+    /// How long the guard spends in `keep_alive` before the work starts.
     pub watched: Option<Duration>,
 }
 
-/// How a task comes to its section, and what becomes of its future.
+/// Describes which API an async section uses, and whether its future is dropped.
 #[derive(Debug, Clone, Copy)]
 pub struct TaskPlan {
-    /// On a connection of deadpool instead of bb8.
+    /// Whether the connection comes from deadpool instead of bb8.
     pub deadpool: bool,
-    /// Through a `NamedLockPool`.
     pub via_lock_pool: bool,
-    /// By a guard instead of a closure.
+    /// Whether the section uses a guard instead of a closure.
     pub guard: bool,
     pub dropped: Option<DropPoint>,
-    /// It is dropped outside a runtime.
     pub drop_outside_runtime: bool,
 }
 
-/// When a future is dropped.
 #[derive(Debug, Clone, Copy)]
 pub enum DropPoint {
-    /// As it waits for the so-manieth time, from 0.
+    /// Drops the future at the `Poll::Pending` with this index, counted from 0.
     Wait(u32),
     After(Duration),
 }
 
-/// How the work ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Ok,
@@ -76,9 +72,9 @@ pub enum End {
 pub struct Planner {
     rng: Rng,
     number: u32,
-    /// No timeout is longer than this, and none is endless.
+    /// Whether every section has a timeout of at most [`SHORT_TIMEOUT`].
     short_timeouts: bool,
-    /// So many of a hundred sections are over permits, or over a lock that is shared or exclusive.
+    /// The percentage of sections that use permits or the `SharedLock`.
     over_permits: u32,
 }
 
@@ -88,7 +84,7 @@ const INNER_PERMIT_TIMEOUT: Duration = Duration::from_millis(20);
 impl Planner {
     pub fn new(options: &WorkerOptions, thread: u8) -> Self {
         let WorkerOptions { seed, process, life, locking, short_timeouts, .. } = *options;
-        // Spread, so that neighbours draw different numbers.
+        // Multiplying this key by a large constant gives neighbouring threads very different seeds.
         let thread_key = (u64::from(process) << 32 | u64::from(life) << 16 | u64::from(thread)).wrapping_add(1);
         let over_permits = if locking.is_permit_bug() { 90 } else { 25 };
         Self {
@@ -124,14 +120,14 @@ impl Planner {
         TaskPlan { deadpool, via_lock_pool, guard, dropped, drop_outside_runtime }
     }
 
-    /// Now and then, a thread does something else between two sections.
+    /// Sometimes returns a pause, which simulates other work between two sections.
     pub fn pause(&mut self) -> Option<Duration> {
         self.chance(20).then(|| Duration::from_micros(self.rng.u64(..2_000)))
     }
 
     fn section_over(&mut self, subject: Subject) -> Plan {
         self.number += 1;
-        // Otherwise those that need not be alone would hardly ever meet.
+        // Sections on permits or the `SharedLock` always sleep. Otherwise they would hardly ever overlap.
         let has_delay = !matches!(subject, Subject::Locks(_)) || self.chance(40);
         Plan {
             number: self.number,
@@ -154,8 +150,10 @@ impl Planner {
         }
     }
 
-    /// Over another lock, over the same one (re-entrant, or to be refused), or over the same and others. Inside a
-    /// transaction, only a re-entrant one over locks that are already held runs.
+    /// Plans a section inside `outer`. It acquires other locks, the same locks, or a mix of both.
+    ///
+    /// A section that requests a held lock is refused unless it is re-entrant. Inside a transaction, only a re-entrant
+    /// section on locks that are already held can run.
     fn inner_of(&mut self, outer: &Plan) -> Plan {
         let subject = match (self.rng.u32(..4), &outer.subject) {
             (0, _) => self.permits_or_shared_lock(),
@@ -175,16 +173,19 @@ impl Planner {
         let mut plan = self.section_over(subject);
         plan.reentrant = self.chance(80);
         plan.nested_in_same_lock = plan.subject.has_common_lock(&outer.subject);
-        // Who waits for a lock whose guard is elsewhere waits for its timeout.
+        // If the outer section's guard holds the same lock, an inner section on a separate connection could only wait
+        // until its timeout. Avoid that combination.
         plan.own_connection = self.chance(20) && !(outer.guarded.is_some() && plan.nested_in_same_lock);
         if plan.own_connection {
-            // Others may be in the same place, with all connections among them.
+            // All of the pool's connections may belong to outer sections that are each waiting for a second connection.
+            // A short timeout ends that deadlock.
             plan.timeout = plan
                 .timeout
                 .map(|timeout| timeout.clamp(Duration::from_millis(1), SHORT_TIMEOUT))
                 .or(Some(SHORT_TIMEOUT));
         }
-        // The server finds no deadlock in which a session waits for a permit: it lasts for so long.
+        // The server can't detect a deadlock in which a session waits for a permit. Such a deadlock lasts until the
+        // timeout, so keep the timeout short.
         if !matches!(plan.subject, Subject::Locks(_)) {
             plan.timeout = Some(plan.timeout.map_or(INNER_PERMIT_TIMEOUT, |timeout| timeout.min(INNER_PERMIT_TIMEOUT)));
         }
@@ -198,7 +199,8 @@ impl Planner {
     fn timeout(&mut self) -> Option<Duration> {
         let timeout = match self.rng.u32(..100) {
             0..10 => Some(Duration::ZERO),
-            // As long as others hold the lock: it interrupts at the moment of the grant.
+            // These timeouts are about as long as other sections hold a lock, so they can expire just as the lock is
+            // granted.
             10..35 => Some(Duration::from_millis(self.rng.u64(1..=12))),
             35..45 => Some(Duration::from_millis(self.rng.u64(1..=900))),
             45..90 => Some(Duration::from_secs(self.rng.u64(1..=2))),
@@ -212,7 +214,7 @@ impl Planner {
     }
 
     fn lock(&mut self) -> &'static str {
-        // The first is the busiest.
+        // Taking the smaller of two random indexes makes the first lock the most contended.
         NAMES[self.rng.usize(..SECTION_LOCKS).min(self.rng.usize(..SECTION_LOCKS))]
     }
 

@@ -1,11 +1,11 @@
-"""Draws the ratios of one table: a dot for each server, the fastest row first."""
+"""Draws a chart of one table's ratios. Each row has one dot per server, and the fastest row comes first."""
 
 import matplotlib
 
 matplotlib.use("svg")
 import matplotlib.pyplot as plt
 
-# Text as text, and the same file from the same figures.
+# Keep labels as SVG text, and fix the hash salt so that the same figures always produce the same file.
 plt.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "benchmark", "font.family": "sans-serif", "font.size": 10})
 
 COLOURS = ("#c2410c", "#1d4ed8")
@@ -20,7 +20,7 @@ def draw(figures, file):
     for index, server in enumerate(servers):
         own = [figure for figure in figures if figure["server"] == server]
         ratios = [figure["ratio"] for figure in own]
-        # Beside each other where there are two.
+        # Offset each server's dots vertically, so that the dots of two servers don't overlap.
         places = [contenders.index(figure["row"]) + (index - (len(servers) - 1) / 2) * 0.36 for figure in own]
         axes.scatter(ratios, places, color=COLOURS[index], label=server, zorder=2)
         for ratio, place, figure in zip(ratios, places, own):

@@ -1,4 +1,4 @@
-"""On what, and with what, it was measured."""
+"""Describes the machine and the software versions with which the benchmarks ran."""
 
 import datetime
 import platform

@@ -1,4 +1,7 @@
-"""Formats figures, a line of JSON each on standard input. Prints them, or with `--page` writes docs/benchmarks.md."""
+"""Formats benchmark results, which it reads from standard input as one line of JSON per case and server.
+
+It prints the tables, or writes docs/benchmarks.md if it is given `--page`.
+"""
 
 import json
 import sys
@@ -7,7 +10,7 @@ from pathlib import Path
 
 from machine import facts
 
-# A row is noisy above this spread, or if other processes used more CPUs than this while it was timed.
+# A row is marked as noisy if its spread exceeds MAX_SPREAD, or if other processes used more than MAX_OTHERS CPUs.
 MAX_SPREAD = 0.25
 MAX_OTHERS = 0.1
 
@@ -68,7 +71,7 @@ def main():
 
 
 def write_page(sections, charted):
-    # Imported here, so that printing a case needs no matplotlib.
+    # Import the chart module only here, so that printing a case doesn't need matplotlib.
     from chart import draw
 
     machine = "\n".join(f"* {name}: {fact}" for name, fact in facts().items())

@@ -1,6 +1,7 @@
-"""A section of a peer, in its own best use: `section.py PEER SOCKET`.
+"""Times the sections of a Python lock library in its fastest configuration: `section.py PEER SOCKET`.
 
-Says what it is; then, for each number on standard input, runs so many sections and says how many nanoseconds they took.
+The script first prints the library's name and version. Then, for each number on standard input, it runs that many
+sections and prints how many nanoseconds they took.
 """
 
 import sys
@@ -17,7 +18,7 @@ TIMEOUT = 10
 
 
 def pymysqllock(socket):
-    """A connection and a thread for each section: it knows no other use."""
+    """Uses a new connection and a new thread for each section, because PyMySQLLock offers no way to reuse them."""
     options = {"user": "root", "unix_socket": socket, "ssl_disabled": True}
     host = pymysql.connect(**options).host_info
     assert "UNIX socket" in host, host
@@ -32,7 +33,7 @@ def pymysqllock(socket):
 
 
 def sqlalchemy_dlock(socket):
-    """A connection that stays, a lock that is made once, and the fastest driver."""
+    """Reuses one connection and one lock object, and uses the fastest driver."""
     url = f"mysql+mysqldb://root@/test?unix_socket={socket}"
     connection = create_engine(url, isolation_level="AUTOCOMMIT").connect()
     lock = create_sadlock(connection, "bench:sqlalchemy-dlock", contextual_timeout=TIMEOUT)
@@ -52,7 +53,7 @@ PEERS = {
 
 def main():
     _, peer, socket = sys.argv
-    warnings.simplefilter("ignore")  # PyMySQLLock calls what is deprecated
+    warnings.simplefilter("ignore")  # PyMySQLLock uses deprecated APIs.
     title, section = PEERS[peer](socket)
     print(title, flush=True)
     for line in sys.stdin:

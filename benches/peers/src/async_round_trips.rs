@@ -1,4 +1,5 @@
-//! The round trips of async calls, counted like those in [`round_trips`](crate::round_trips).
+//! Counts the round trips of async calls, in the same way as [`round_trips`](crate::round_trips) does for blocking
+//! calls.
 
 use std::time::Duration;
 

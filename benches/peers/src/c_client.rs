@@ -1,7 +1,8 @@
-//! The C client, called as sparingly as it can be: statements prepared and buffers bound once.
+//! Calls the C client library with as little overhead as possible. Each statement is prepared once, and its buffers are
+//! bound once.
 
-// The floor has to be free of any wrapper's cost, so this calls the C library itself. The safety of each call stands
-// beside it. A failure panics: then there is nothing to compare with.
+// This module measures the lowest possible cost, so it calls the C library without a wrapper. Any failure panics,
+// because the comparison would be meaningless without this result.
 #![allow(unsafe_code)]
 
 use std::{
@@ -14,13 +15,13 @@ use mysqlclient_sys as ffi;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-/// A connection, never closed: the benchmark ends with its process.
+/// A connection that stays open until the benchmark process exits.
 pub struct Connection(*mut ffi::MYSQL);
 
 impl Connection {
-    /// The same session as Diesel's, as far as cost goes: same transport, same character set.
+    /// Connects with the same transport and character set as Diesel, so that the costs are comparable.
     ///
-    /// Of what Diesel's URLs may say, it knows all but the `ssl_` options.
+    /// `url` has Diesel's format, but the `ssl_` options are ignored.
     pub fn establish(url: &str) -> Self {
         let url = Url::parse(url).unwrap();
         let text = |part: &str| CString::new(percent_decode_str(part).collect::<Vec<u8>>()).unwrap();
@@ -31,8 +32,8 @@ impl Connection {
         let socket = url.query_pairs().find(|(key, _)| key == "unix_socket").map(|(_, path)| text(&path));
         let or_null = |text: &Option<CString>| text.as_ref().map_or(ptr::null(), |text| text.as_ptr());
 
-        // SAFETY: the strings outlive the calls, which copy them; a null pointer means "not given". The handle is the
-        // one that `mysql_init` gave.
+        // SAFETY: The strings outlive the calls, which copy them, and a null pointer means that an argument is absent.
+        // The handle comes from `mysql_init`.
         unsafe {
             let conn = ffi::mysql_init(ptr::null_mut());
             assert!(!conn.is_null(), "out of memory");
@@ -53,16 +54,17 @@ impl Connection {
         }
     }
 
-    /// Prepares a query whose response is one row of so many numbers.
+    /// Prepares a query that returns one row of `COLUMNS` integers.
     pub fn prepare<const COLUMNS: usize>(&self, sql: &CStr, parameters: &[Parameter]) -> Statement<COLUMNS> {
-        // Leaked: the C library keeps pointers to it for as long as the statement lives, which is to the end.
+        // Leak the result buffers, because the C library keeps pointers to them and the statement is never closed.
         let response: &'static [Column; COLUMNS] = Box::leak(Box::new(std::array::from_fn(|_| Column::default())));
         let mut parameters: Vec<_> = parameters.iter().map(Parameter::bind).collect();
         let mut results = response.each_ref().map(Column::bind);
 
-        // SAFETY: the handle is this connection's, which is never closed. Both bind calls copy the structures, as many
-        // as the statement has parameters and columns (checked); the buffers in them are static. The library only reads
-        // those of the parameters. It writes to the columns, which are `Cell`s and not shared with a thread.
+        // SAFETY: The connection handle is never closed. Each bind call copies one structure per parameter or column,
+        // and the assertions check those counts. The buffers that the structures point to are static. The library only
+        // reads the parameter buffers. It writes to the column buffers, which are `Cell`s that no other thread can
+        // access.
         unsafe {
             let statement = ffi::mysql_stmt_init(self.0);
             assert!(!statement.is_null(), "out of memory");
@@ -79,7 +81,7 @@ impl Connection {
     }
 }
 
-/// What a statement binds. Static, since the C library keeps pointers.
+/// A parameter of a statement. The value is static, because the C library keeps a pointer to it.
 pub enum Parameter {
     Text(&'static str),
     Seconds(&'static u32),
@@ -112,17 +114,17 @@ impl Column {
     }
 }
 
-/// A prepared statement with its buffers, never closed.
+/// A prepared statement and its result buffers. The statement is never closed.
 pub struct Statement<const COLUMNS: usize> {
     statement: *mut ffi::MYSQL_STMT,
     response: &'static [Column; COLUMNS],
 }
 
 impl<const COLUMNS: usize> Statement<COLUMNS> {
-    /// Executes it and fetches the response.
+    /// Executes the statement, and returns its only row.
     pub fn query(&mut self) -> [Option<i64>; COLUMNS] {
-        // SAFETY: the statement and its connection are never closed, its buffers are static. Both are this thread's
-        // only, since a raw pointer is not `Send`.
+        // SAFETY: The statement and its connection are never closed, and the buffers are static. Only this thread can
+        // use the statement and the connection, because raw pointers are not `Send`.
         unsafe {
             check(self.statement, ffi::mysql_stmt_execute(self.statement) == 0);
             check(self.statement, ffi::mysql_stmt_store_result(self.statement) == 0);
@@ -133,9 +135,10 @@ impl<const COLUMNS: usize> Statement<COLUMNS> {
     }
 }
 
-/// A buffer of the caller's, for a value that is not NULL.
+/// Returns a `MYSQL_BIND` that points to `buffer`, for a value that is not NULL.
 fn bind<T>(kind: ffi::enum_field_types, buffer: *const T, bytes: usize) -> ffi::MYSQL_BIND {
-    // SAFETY: a C structure of numbers and pointers, for which zero is "not given", as its manual has it.
+    // SAFETY: `MYSQL_BIND` is a C structure of numbers and pointers. According to the library's manual, zero means that
+    // a field is not set.
     let mut bind: ffi::MYSQL_BIND = unsafe { mem::zeroed() };
     bind.buffer_type = kind;
     bind.buffer = buffer.cast_mut().cast();
@@ -145,16 +148,16 @@ fn bind<T>(kind: ffi::enum_field_types, buffer: *const T, bytes: usize) -> ffi::
 
 /// # Safety
 ///
-/// `statement` is open.
+/// `statement` must be an open statement handle.
 unsafe fn check(statement: *mut ffi::MYSQL_STMT, ok: bool) {
-    // SAFETY: an open statement has a message, if only an empty one.
+    // SAFETY: For an open statement, `mysql_stmt_error` always returns a C string, which may be empty.
     assert!(ok, "{}", unsafe { message(ffi::mysql_stmt_error(statement)) });
 }
 
 /// # Safety
 ///
-/// `text` is a C string.
+/// `text` must point to a valid C string.
 unsafe fn message(text: *const c_char) -> String {
-    // SAFETY: the caller's word.
+    // SAFETY: The caller guarantees that `text` is a C string.
     unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
 }

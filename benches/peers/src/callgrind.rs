@@ -1,24 +1,23 @@
-//! The instructions that a program executes, by where they come from.
+//! Counts the instructions that a program executes, grouped by the library that they belong to.
 
 use std::{collections::BTreeMap, env, fs, path::Path, process::Command};
 
-/// Where instructions come from, as far as a name tells.
+/// The library that an instruction belongs to, judged by the names of its object file, source file and function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Ours,
     Diesel,
     ClientLibrary,
     Allocator,
-    /// Copying, comparing, system calls.
+    /// The rest of the C library, such as copying, comparing and system calls.
     CLibrary,
-    /// Rust's library, if it is not inlined into the above; and the benchmark itself.
+    /// The benchmark itself, and the code from Rust's standard library that is not inlined into another origin.
     RustLibrary,
 }
 
-/// So many instructions are from there.
 pub type Instructions = BTreeMap<Origin, f64>;
 
-/// Runs this very program under valgrind, and counts.
+/// Runs this executable with `arguments` under callgrind, and returns its instruction counts.
 pub fn count(arguments: &[&str], database_url: &str) -> Instructions {
     let profile = env::temp_dir().join(format!("callgrind.{}", std::process::id()));
     let status = Command::new("valgrind")
@@ -35,7 +34,7 @@ pub fn count(arguments: &[&str], database_url: &str) -> Instructions {
     instructions
 }
 
-/// Adds up a profile, whose format stands in valgrind's manual, "Callgrind Format Specification".
+/// Adds up the costs in a profile. Valgrind's manual describes the format under "Callgrind Format Specification".
 fn sum(profile: &str) -> Instructions {
     let (mut object, mut file, mut function, mut callee) = ("", "", "", "");
     let mut after_call = false;
@@ -53,8 +52,8 @@ fn sum(profile: &str) -> Instructions {
                 if !after_call {
                     *instructions.entry(caller).or_default() += cost;
                 } else if is_allocator(callee) && !is_c_library(object) {
-                    // What the allocator calls in turn has names of its own, or none: so all of the call is taken, and
-                    // taken away from where it would be counted otherwise.
+                    // The functions that the allocator calls have other names, or no name, and are counted as
+                    // `CLibrary`. So move the cost of the whole call from `CLibrary` to `Allocator`.
                     *instructions.entry(Origin::Allocator).or_default() += cost;
                     *instructions.entry(Origin::CLibrary).or_default() -= cost;
                 }
@@ -73,8 +72,9 @@ fn origin(object: &str, file: &str, function: &str) -> Origin {
     if Path::new(object) != env::current_exe().expect("this program") {
         return Origin::CLibrary;
     }
-    // By file, since a function has others inlined; code of Rust's own library belongs to the function that it is in,
-    // named first in `<ours as Diesel's>::function`, and last in nothing.
+    // Classify by source file first, because a function may contain code that was inlined from other crates. Code from
+    // the standard library is attributed to the function that contains it. In a name such as `<OurType as
+    // DieselTrait>::function`, the type decides.
     let function = function.trim_start_matches(['<', '&']);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate's folder");
     if Path::new(file).starts_with(root.join("src")) || file.starts_with("src/") {

@@ -1,4 +1,5 @@
-//! The ways to write an uncontended section, each on a warm connection of its own.
+//! The blocking implementations of an uncontended section that the benchmarks compare. Each has its own warm
+//! connection.
 
 use std::time::{Duration, Instant};
 
@@ -26,12 +27,13 @@ pub const NAME: &str = "bench:section";
 pub const TIMEOUT: i32 = 10;
 static SECONDS: u32 = TIMEOUT.unsigned_abs();
 
-/// One way to write a section.
+/// One implementation of a section, which becomes one row of a table.
 pub struct Contender {
     pub title: &'static str,
-    /// How many sections make one measurement: around a millisecond, which others on the machine seldom interrupt.
+    /// The number of sections in one measurement. A batch should take about a millisecond, so that other processes
+    /// seldom interrupt it.
     pub batch: u64,
-    /// Runs so many sections, and tells how long they took.
+    /// Runs the given number of sections, and returns how long they took.
     pub sections: Box<dyn FnMut(u64) -> Duration>,
 }
 
@@ -48,7 +50,7 @@ impl Contender {
     }
 }
 
-/// The first is the baseline.
+/// Returns the contenders. The first one is the baseline for the ratios.
 pub fn all(url: &str) -> [Contender; 5] {
     [typed(url), with_named_lock(url), reused_named_lock(url), c_client(url), by_hand(url)]
 }
@@ -74,7 +76,7 @@ struct Response {
     response: Option<i32>,
 }
 
-/// As an application writes it, with both responses read, as it should.
+/// Uses `sql_query` as an application would, and checks the results of both the acquire and the release.
 fn by_hand(url: &str) -> Contender {
     let mut conn = connect(url);
     Contender::new("sql_query by hand", move || {
@@ -90,7 +92,7 @@ fn by_hand(url: &str) -> Contender {
     })
 }
 
-/// Nobody gets a response from the server with less. With nothing asked that makes a section safe.
+/// Measures the lowest cost that any client can achieve. It omits all the checks that make a section safe.
 fn c_client(url: &str) -> Contender {
     let conn = c_client::Connection::establish(url);
     let mut acquire = conn.prepare(c"SELECT GET_LOCK(?, ?)", &[Parameter::Text(NAME), Parameter::Seconds(&SECONDS)]);
@@ -101,7 +103,8 @@ fn c_client(url: &str) -> Contender {
     })
 }
 
-/// Diesel's own least: typed queries, which it caches. With nothing asked that makes a section safe.
+/// Measures the lowest cost with Diesel, by using typed queries, which Diesel caches. It omits all the checks that make
+/// a section safe.
 fn typed(url: &str) -> Contender {
     let mut conn = connect(url);
     Contender::new("Diesel's typed queries, bare", move || {

@@ -1,11 +1,11 @@
-//! Processor time: what a process has used, and what everybody else on this machine has.
+//! Measures the CPU time of one process, and the load that unrelated processes put on the machine.
 
 use std::{fs, process, time::Instant};
 
-/// In which Linux tells processor time (`proc(5)`, `sysconf(_SC_CLK_TCK)`).
+/// The unit in which Linux reports CPU time. See `proc(5)` and `sysconf(_SC_CLK_TCK)`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The microseconds that a process has used, and the children that it has waited for.
+/// Returns the CPU time of a process in microseconds, including that of the children that it has waited for.
 pub fn cpu_micros_of(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a process");
     parse(&stat).expect("a line as in proc(5)").ticks / TICKS_PER_SECOND * 1e6
@@ -21,7 +21,7 @@ impl LoadMeter {
         Self { ticks: ticks_of_others(), start: Instant::now() }
     }
 
-    /// How many CPUs other processes have used since the start, on average.
+    /// Returns the average number of CPUs that other processes have used since [`LoadMeter::start`].
     pub fn others(&self) -> f64 {
         let ticks = (ticks_of_others() - self.ticks).max(0.0);
         ticks / TICKS_PER_SECOND / self.start.elapsed().as_secs_f64()
@@ -34,8 +34,8 @@ struct Process {
     ticks: f64,
 }
 
-/// Of all processes that don't descend from this one. Those of children that were waited for are counted with their
-/// parent's. What the host took from a virtual machine is others', too.
+/// Returns the CPU ticks of all processes other than this one and its descendants. A child that was waited for counts
+/// towards its parent. The sum includes the time that the host has stolen from a virtual machine.
 fn ticks_of_others() -> f64 {
     let mut processes: Vec<Process> = fs::read_dir("/proc")
         .expect("/proc, on Linux")
@@ -53,7 +53,7 @@ fn ticks_of_others() -> f64 {
     processes.iter().map(|process| process.ticks).sum::<f64>() + steal_ticks()
 }
 
-/// `None` for what is no process, or none any more.
+/// Parses the contents of `/proc/PID/stat`. Returns `None` if `stat` doesn't describe a process.
 fn parse(stat: &str) -> Option<Process> {
     let (head, tail) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = tail.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! The crate distributed-lock-mysql, on sqlx and tokio.
+//! Measures the crate distributed-lock-mysql, which uses sqlx and tokio.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use tokio::runtime;
 
 use crate::contenders::Contender;
 
-/// In its own best use: a lock that is made once, a pool that doesn't test at check-out (at check-in it always does),
-/// one thread, no TLS.
+/// Sets up distributed-lock-mysql in its fastest configuration, with a reused lock object, one thread and no TLS. The
+/// pool doesn't test connections at checkout, but sqlx always tests them when they are returned.
 pub fn contender(socket: &str) -> Contender {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let options = MySqlConnectOptions::new().username("root").socket(socket).ssl_mode(MySqlSslMode::Disabled);

@@ -1,4 +1,4 @@
-//! The rows of the tables.
+//! Turns measurements into the rows of the benchmark tables.
 
 use serde::Serialize;
 use test_server::Server;
@@ -13,16 +13,17 @@ pub struct Figure {
     row: String,
     value: f64,
     unit: &'static str,
-    /// To the first row of the table.
+    /// The ratio of this row to the first row of its table.
     ratio: Option<f64>,
-    /// The interquartile range of the rounds, as a fraction of their median. A count has none.
+    /// The interquartile range of the rounds, as a fraction of their median. It is `None` for a count, which has only
+    /// one round.
     spread: Option<f64>,
-    /// What the value consists of, where that is known.
+    /// A breakdown of `value`, if one is available.
     parts: Vec<(&'static str, f64)>,
 }
 
 impl Figure {
-    /// The median of the rounds.
+    /// Returns a row whose value is the median of `rounds`.
     pub fn new(
         table: &'static str,
         server: &Server,
@@ -30,7 +31,7 @@ impl Figure {
         rounds: &[f64],
         unit: &'static str,
     ) -> Self {
-        // The version without the packager's suffix.
+        // Strip the packager's suffix from the version.
         let version = server.version().split('-').next().unwrap_or_default();
         let server = format!("{} {version}", server.product());
         let value = median(rounds.iter().copied());
@@ -43,7 +44,8 @@ impl Figure {
     }
 }
 
-/// Compares each row with the first, round by round. A row is its title and its index in a round.
+/// Compares each row with the first row, round by round. Each item of `rows` holds a row's title and the index of its
+/// value within a round.
 pub fn compare<'a>(
     table: &'static str,
     server: &Server,

@@ -1,4 +1,5 @@
-//! What a section costs the client's processor: instructions, which are the same on a busy machine.
+//! Counts the instructions that the client executes per section. Unlike times, these counts don't change on a busy
+//! machine.
 
 use std::env;
 
@@ -12,11 +13,13 @@ use crate::{
     section::socket,
 };
 
-/// What connecting and preparing cost is the same for both, and so not in the difference.
+/// Each contender runs once with `FEW` sections and once with `MANY`. Both runs connect and prepare statements, so the
+/// difference between them is the cost of the sections alone.
 const FEW: u64 = 100;
 const MANY: u64 = 600;
 
-/// Of async sections, the client library is mysql_async, and what is tokio's is with Rust's library.
+/// The label of each origin. For async sections, the client library is mysql_async, and tokio counts as part of Rust's
+/// library.
 const PARTS: [(Origin, &str); 6] = [
     (Origin::Ours, "this crate"),
     (Origin::Diesel, "Diesel"),
@@ -52,7 +55,7 @@ fn instructions_per_section(title: &str, database_url: &str) -> Instructions {
     count(MANY).into_iter().map(per_section).collect()
 }
 
-/// Only so many sections of one contender, on the server of `DATABASE_URL`.
+/// Runs `count` sections of one contender on the server at `DATABASE_URL`. This is the client that valgrind profiles.
 pub fn repeat(title: &str, count: u64) {
     let url = env::var("DATABASE_URL").expect("a server");
     let mut contender = contenders(&url).find(|contender| contender.title == title).expect("a contender");

@@ -1,9 +1,11 @@
-//! Ways to have a section, ours and others', measured side by side. `benches/run` starts it and puts into the docs what
-//! it prints.
+//! Measures this crate against other libraries and hand-written SQL. `benches/run` starts this program, and turns its
+//! output into `docs/benchmarks.md`.
 //!
-//! `peers CASE` prints the figures as a line of JSON; `TEST_SERVER` names the server, as for the tests.
-//! `peers repeat CONTENDER COUNT` is the client that the case `instructions` runs under valgrind, `peers share URL` a
-//! client of the case `processes`.
+//! `peers CASE` prints the results of one case as a line of JSON. `TEST_SERVER` selects the server, as it does for the
+//! tests.
+//!
+//! Two cases start this program again as a client. The case `instructions` runs `peers repeat CONTENDER COUNT` under
+//! valgrind, and the case `processes` runs `peers share URL`.
 
 use std::env;
 
@@ -33,7 +35,7 @@ mod slow_network;
 mod threads;
 mod transaction;
 
-/// Each is run in a process of its own, so that one may be pinned and another not.
+/// Each case runs in its own process, because only some cases pin their process to one CPU.
 const CASES: [Case; 12] = [
     ("service", service::measure),
     ("blocking", section::blocking),

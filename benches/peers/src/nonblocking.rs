@@ -1,4 +1,5 @@
-//! The same sections on diesel-async, each on a warm connection of its own, on a runtime of one thread.
+//! The async implementations of an uncontended section. Each has its own warm diesel-async connection and a
+//! single-threaded runtime.
 
 use std::time::{Duration, Instant};
 

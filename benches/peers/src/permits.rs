@@ -1,4 +1,5 @@
-//! Many sessions and few permits, beside what people build with tables: unpinned.
+//! Measures `Permits` and `SharedLock` under contention, and compares `Permits` with two semaphores that are built on
+//! tables. This case is not pinned to a CPU.
 
 use std::{
     ops::Range,
@@ -24,7 +25,8 @@ const PERMITS: u32 = 3;
 const WORK: Duration = Duration::from_millis(5);
 const TIME: Duration = Duration::from_secs(3);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks of those that are not told.
+/// How long the table-based semaphores sleep between attempts. They must poll, because nothing notifies them of a free
+/// permit.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 type Section = fn(&mut MysqlConnection);
@@ -116,7 +118,7 @@ fn counter_semaphore(conn: &mut MysqlConnection) {
     sql_query("UPDATE permits_held SET held = held - 1").execute(conn).expect("a release");
 }
 
-/// The row is locked until the transaction ends.
+/// Uses one table row per permit. A transaction holds a permit by locking a row until it commits.
 fn row_semaphore(conn: &mut MysqlConnection) {
     loop {
         conn.batch_execute("BEGIN").expect("a transaction");
@@ -133,9 +135,9 @@ fn row_semaphore(conn: &mut MysqlConnection) {
     }
 }
 
-/// What all sessions did at once, in the same time.
+/// The measurements from one period in which all sessions ran concurrently.
 struct Run {
-    /// The waits of each session.
+    /// For each session, how long each of its sections waited.
     waits: Vec<Vec<Duration>>,
     took: Duration,
 }

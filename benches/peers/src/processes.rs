@@ -1,4 +1,5 @@
-//! Two processes of eight threads each, that want one lock: is each served, and how long does a thread wait at most?
+//! Measures the fairness of `NamedLockPool` when two processes with eight threads each compete for one lock. The
+//! results are the smaller share of the sections, and the longest wait.
 
 use std::{
     env,
@@ -32,7 +33,7 @@ pub fn measure() -> Vec<Figure> {
     ]
 }
 
-/// Returns the smaller share in percent, and the longest wait in milliseconds.
+/// Returns the smaller of the two processes' shares of the sections, in percent, and the longest wait in milliseconds.
 fn round(server: &Server) -> (f64, f64) {
     let mut processes = [(); 2].map(|()| Process::start(server.url()));
     processes.iter_mut().for_each(|process| assert_eq!(process.line(), "ready"));
@@ -66,7 +67,7 @@ impl Process {
         line.trim_end().to_owned()
     }
 
-    /// How many sections it had, and the longest wait in milliseconds.
+    /// Waits for the process to finish. Returns its number of sections, and its longest wait in milliseconds.
     fn read_results(&mut self) -> (f64, f64) {
         let line = self.line();
         assert!(self.child.wait().expect("a child of ours").success());
@@ -75,7 +76,7 @@ impl Process {
     }
 }
 
-/// One of the processes.
+/// Runs one of the two competing processes, and prints its number of sections and its longest wait.
 pub fn run_client(url: &str) {
     let locks = NamedLockPool::new(pool(url, 4));
     println!("ready");

@@ -1,4 +1,4 @@
-//! Peers in Python: a process each, which times its batches itself.
+//! Measures the Python libraries. Each runs in its own process, which times its own batches of sections.
 
 use std::{
     env,
@@ -9,7 +9,8 @@ use std::{
 
 use crate::contenders::Contender;
 
-/// `peer` is one that `python/section.py` knows. `PEERS_PYTHON` is the Python that has them.
+/// Starts `python/section.py` for `peer`, which must be a key of that script's `PEERS`. The environment variable
+/// `PEERS_PYTHON` names an interpreter that has the libraries installed.
 #[expect(clippy::zombie_processes, reason = "it ends when its standard input does: at the latest with us")]
 pub fn contender(peer: &str, batch: u64, socket: &str) -> Contender {
     let python = env::var("PEERS_PYTHON").expect("PEERS_PYTHON, as benches/run sets it");

@@ -1,5 +1,5 @@
-//! A section over a quorum of three servers, beside one over a single server, on a connection that is checked out for
-//! it: on the loopback, and on a network with a millisecond for a round trip.
+//! Compares a section on a quorum of three servers with a section on one server, including the checkout of a
+//! connection. Both are measured over Unix sockets, and with a simulated round-trip time of 1 ms.
 
 use diesel::{
     MysqlConnection,

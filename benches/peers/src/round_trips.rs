@@ -1,4 +1,5 @@
-//! Round trips, counted by the server: statements executed, and statements prepared, on a connection that is warm.
+//! Counts the round trips of blocking calls on a warm connection. The numbers come from the server's counters of
+//! executed and prepared statements.
 
 use std::{fs, time::Duration};
 
@@ -40,7 +41,7 @@ pub fn measure() -> Vec<Figure> {
     }
     count("a section that draws a fencing token", &|conn| _ = fenced(conn));
     run_job(&mut MysqlConnection::establish(server.url()).expect("a connection"), "warm");
-    // It ran before: the very first run takes three more.
+    // This job has already run once above. The first run of a job takes three more round trips.
     count("a job with a ledger that runs", &|conn| run_often(conn));
     count("the same when it is not due", &|conn| assert!(!run_job(conn, "warm")));
     count("its status", &|conn| assert!(job("warm").status(conn).expect("a status").is_some()));
@@ -87,7 +88,7 @@ pub fn job(name: &str) -> SingletonJob {
     SingletonJob::new(format!("bench:job-{name}")).expect("a job").at_most_every(HOUR)
 }
 
-/// Whether it was due.
+/// Runs the job if it is due, and returns whether it ran.
 fn run_job(conn: &mut MysqlConnection, name: &str) -> bool {
     let outcome = job(name).run(conn, |_| Ok::<_, JobError>(())).expect("an outcome");
     matches!(outcome, JobOutcome::Ran(()))
@@ -98,8 +99,8 @@ fn run_often(conn: &mut MysqlConnection) {
     assert!(matches!(outcome, Ok(JobOutcome::Ran(()))), "{outcome:?}");
 }
 
-/// The least of some times: the first prepares, and what is left of a timeout has a statement of its own on a busy
-/// machine.
+/// Returns the fewest round trips that `work` needed in five calls. The first call also prepares statements. On a busy
+/// machine, a call may also need a separate statement for the remainder of a timeout.
 fn count_round_trips(conn: &mut MysqlConnection, work: &dyn Fn(&mut MysqlConnection)) -> f64 {
     let count = |_| {
         let first = statement_counts(conn);

@@ -1,13 +1,13 @@
-//! Batches that take turns: whatever slows the machine down for a while slows all of them.
+//! Times the contenders in alternating batches, so that a temporary slowdown of the machine affects all of them.
 //!
-//! In an order that is new in each round: nobody always comes after one who leaves the processor's caches cold, or the
-//! server with connections to clear away.
+//! The order is shuffled in each round. Otherwise, one contender could always follow another that leaves the CPU caches
+//! cold, or leaves the server with connections to clean up.
 
 use crate::contenders::Contender;
 
 pub const ROUNDS: usize = 301;
 
-/// The microseconds of a section: one list for each round, in the contenders' order.
+/// Returns one list per round, which holds each contender's microseconds per section, in the order of `contenders`.
 pub fn interleaved(contenders: &mut [Contender]) -> Vec<Vec<f64>> {
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     let round = |_| {

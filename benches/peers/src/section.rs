@@ -1,4 +1,5 @@
-//! An uncontended section on a warm connection, one client, all on one CPU and through the Unix socket.
+//! Times an uncontended section on a warm connection. The client and the server share one CPU, and communicate through
+//! the Unix socket.
 
 use diesel::{MysqlConnection, dsl::sql, mariadb::MariadbConnection, prelude::*, select, sql_types::BigInt};
 use diesel_named_lock::{NamedLockError, NamedLockExt};
@@ -33,7 +34,7 @@ pub fn nonblocking() -> Vec<Figure> {
     time("Uncontended section, async", &server, &mut contenders)
 }
 
-/// Pins this process first, so that every thread of the server inherits the pinning.
+/// Starts a server after pinning this process to one CPU, so that every thread of the server inherits the pinning.
 pub fn pinned_server() -> Server {
     pin::to_one_cpu().expect("to be pinned to one CPU");
     Server::start(Product::wanted()).expect("a private server")
@@ -57,7 +58,8 @@ fn on_mariadb_backend(url: &str) -> [Contender; 2] {
     ]
 }
 
-/// The server tells a port for whoever came by TCP. (Those whose connections are short-lived look for themselves.)
+/// Asserts that no open connection uses TCP, for which the process list would show a port. PyMySQLLock's connections
+/// are too short-lived to appear there, so `section.py` checks its transport itself.
 fn assert_all_through_the_socket(url: &str) {
     let mut conn = MysqlConnection::establish(url).expect("one more connection");
     let by_tcp = "(SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE HOST LIKE '%:%')";

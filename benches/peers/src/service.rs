@@ -1,4 +1,5 @@
-//! What a request of an async service pays: checkout, lock, one query and release, at 1 ms a round trip.
+//! Times one request of an async service, which checks out a connection, acquires a lock, runs one query and releases
+//! the lock. Each round trip takes 1 ms.
 
 use std::time::Instant;
 
@@ -26,7 +27,7 @@ const ROUNDS: usize = 11;
 const REQUESTS: u32 = 64;
 const ROWS: [&str; 3] = ["distributed-lock-mysql 0.2", "`with_named_lock`", "`NamedLockPool`"];
 
-/// The title, the number of tasks, and whether pools test a connection at checkout.
+/// Each entry holds a table's title, its number of tasks, and whether its pools test connections at checkout.
 const TABLES: [(&str, u32, bool); 4] = [
     ("A request: one task, default pools", 1, true),
     ("A request: 8 tasks on one lock, default pools", 8, true),
@@ -56,10 +57,11 @@ pub fn measure() -> Vec<Figure> {
     times.into_iter().chain(connections).collect()
 }
 
-/// Returns the rounds and the number of connections, each in the order of [`ROWS`].
+/// Returns the times of each round, and the number of connections that each contender opened. Both are in the order of
+/// [`ROWS`].
 async fn serve(url: &str, tasks: u32, tests_checkouts: bool) -> (Vec<Vec<f64>>, [u32; 3]) {
     let [peer_query_pool, plain, queued] = [(); 3].map(|()| {
-        // Otherwise the driver would move to the Unix socket, and bypass the delay.
+        // Without `prefer_socket=false`, the driver would switch to the Unix socket and bypass the simulated latency.
         let manager = AsyncDieselConnectionManager::new(format!("{url}?prefer_socket=false"));
         Pool::<AsyncMysqlConnection>::builder().test_on_check_out(tests_checkouts).build_unchecked(manager)
     });
@@ -88,7 +90,7 @@ async fn serve(url: &str, tasks: u32, tests_checkouts: bool) -> (Vec<Vec<f64>>, 
     for _ in 0..=ROUNDS {
         rounds.push(vec![time(tasks, &by_peer).await, time(tasks, &by_checkout).await, time(tasks, &by_queue).await]);
     }
-    // The first round opens the connections.
+    // Discard the first round, because it opens the connections.
     rounds.remove(0);
     (
         rounds,
@@ -104,7 +106,7 @@ async fn query(conn: &mut AsyncMysqlConnection) -> QueryResult<i32> {
     select(1.into_sql::<Integer>()).get_result(conn).await
 }
 
-/// Returns the microseconds of a round, divided by its requests.
+/// Runs one round of requests, and returns the elapsed microseconds divided by the number of requests.
 async fn time(tasks: u32, request: &impl AsyncFn() -> QueryResult<i32>) -> f64 {
     let task = async |_| {
         for _ in 0..REQUESTS / tasks {

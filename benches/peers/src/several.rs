@@ -1,4 +1,5 @@
-//! Several locks in one section, beside a section inside a section for each: pinned, as one lock is.
+//! Compares one `all_of` section on ten locks with ten nested sections. The client and the server are pinned to one
+//! CPU.
 
 use std::time::Duration;
 

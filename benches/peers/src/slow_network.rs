@@ -1,4 +1,4 @@
-//! A network between a client and its server on which a round trip takes its time.
+//! A TCP proxy that simulates network latency between a client and its server.
 
 use std::{
     io::{Read, Write},
@@ -11,10 +11,12 @@ use test_server::Server;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// How late the kernel wakes a thread that sleeps (`prctl(2)`, `PR_SET_TIMERSLACK`), and some more until it runs.
+/// How much longer than requested a sleep takes: the kernel's timer slack (`PR_SET_TIMERSLACK` in `prctl(2)`), plus the
+/// time until the thread runs again.
 const WAKE_UP_DELAY: Duration = Duration::from_micros(60);
 
-/// The server's URL behind such a network, which lasts as long as this process.
+/// Starts a proxy in front of `server`, and returns the URL that connects through it. The proxy runs until this process
+/// exits.
 pub fn start_proxy(server: &Server) -> String {
     let upstream = server.tcp_url().split(['@', '/']).nth(3).expect("an address in the server's URL");
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
@@ -35,7 +37,8 @@ pub fn start_proxy(server: &Server) -> String {
     url
 }
 
-/// A client and its server take turns, so nothing else arrives while this sleeps.
+/// Copies data from `from` to `to`, and delays each chunk. A plain sleep is enough, because a client and its server
+/// take turns, so no other message arrives in the meantime.
 fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
     let mut buffer = [0; 16 * 1024];
     while let Ok(size @ 1..) = from.read(&mut buffer) {

@@ -1,4 +1,5 @@
-//! Many threads of one process and one lock, unpinned: connections that each thread checks out, beside `NamedLockPool`.
+//! Measures the throughput of many threads that compete for one lock, with a pooled connection per thread and with
+//! `NamedLockPool`. This case is not pinned to a CPU.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -29,7 +30,7 @@ const THREADS: u32 = 16;
 pub const ROUNDS: usize = 15;
 pub const ROUND: Duration = Duration::from_millis(250);
 
-/// The ways, in the order of their figures.
+/// The row titles, in the order in which [`measure_rounds`] returns the values.
 const VARIANTS: [&str; 3] =
     ["a pooled connection per thread", "`NamedLockPool`", "`NamedLockPool` with `group_confirmation`"];
 
@@ -75,10 +76,10 @@ pub fn work(conn: &mut PooledConnection<Manager>) -> Result<(), NamedLockError> 
     Ok(())
 }
 
-/// Sections of many threads together.
+/// The combined result of all threads in [`run_threads`].
 pub struct Throughput {
     pub per_second: f64,
-    /// What each took of the processors, in client and server.
+    /// The CPU time of the client and the server per section, in microseconds.
     pub cpu_micros: f64,
 }
 
@@ -102,7 +103,8 @@ pub fn run_threads(threads: u32, time: Duration, server: &Server, section: impl 
     Throughput { per_second: sections / start.elapsed().as_secs_f64(), cpu_micros: (used() - before) / sections }
 }
 
-/// Whoever looks at the pool from inside a section sees its own connection in use, and at most one of those who wait.
+/// Asserts that the threads use at most two connections at a time: one for the running section, and one for all the
+/// waiters.
 fn assert_one_connection_for_all(locks: &NamedLockPool<Manager>, server: &Server) {
     let most = AtomicU32::new(0);
     run_threads(THREADS, ROUND, server, || {

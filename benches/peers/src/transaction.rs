@@ -1,4 +1,4 @@
-//! Locked transactions under contention, where each round trip under the lock delays all clients.
+//! Measures locked transactions under contention, where each round trip that is made under the lock delays all clients.
 
 use diesel::{connection::SimpleConnection, prelude::*, r2d2::Pool};
 use diesel_named_lock::{NamedLock, NamedLockError, NamedLockExt};

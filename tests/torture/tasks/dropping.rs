@@ -1,4 +1,4 @@
-//! Drops a future, and tells which sessions are given up by that.
+//! Drops a section's future at a planned point, and records the sessions that are killed or closed as a result.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,7 +20,8 @@ thread_local! {
     static GIVEN_UP: RefCell<BTreeSet<u64>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Whether a session is killed from within, or closed, because a future is being dropped on this thread.
+/// Records `session` as ended by a drop if this thread is dropping a future or is panicking, and returns whether it
+/// did. The observer calls this when a session kills itself or is closed.
 pub fn record_if_dropping(session: u64) -> bool {
     let is_dropping = IS_DROPPING.get() || thread::panicking();
     is_dropping && {
@@ -29,12 +30,13 @@ pub fn record_if_dropping(session: u64) -> bool {
     }
 }
 
-/// The sessions that were given up on this thread since the last time.
+/// Returns the sessions that [`record_if_dropping`] has recorded on this thread since the last call.
 pub fn take_given_up() -> BTreeSet<u64> {
     GIVEN_UP.take()
 }
 
-/// Runs a section; `None` if its future was dropped at this moment.
+/// Runs `section` until it completes or reaches `drop_point`, and then drops the future. Returns `None` if the section
+/// didn't complete.
 pub fn run<T>(
     runtime: &Runtime,
     mut section: Section<'_, T>,

@@ -1,4 +1,4 @@
-//! The tasks of a worker process: sections on async connections, whose futures are dropped now and then.
+//! Runs a worker's async sections, some of whose futures are dropped before they complete.
 
 pub mod dropping;
 mod pools;
@@ -20,7 +20,6 @@ use crate::{
     workload::Planner,
 };
 
-/// A runtime, and a pool of either kind.
 pub struct Tasks {
     runtime: Runtime,
     bb8: NamedLockPool<Bb8>,
@@ -39,7 +38,7 @@ impl Tasks {
         }
     }
 
-    /// Each future is polled, and perhaps dropped, on this thread.
+    /// Runs sections until the worker stops. Each future is polled and dropped on the calling thread.
     pub fn run_sections(&self, options: &WorkerOptions, thread: u8, control: &Control, watchdog: &Watchdog) {
         let WorkerOptions { process, life, locking, .. } = *options;
         let runner = SectionRunner { process, life, thread, locking, locks: None };

@@ -1,4 +1,5 @@
-//! Async pools, whose connections have an observer each, and that close none that is healthy by themselves.
+//! Builds a worker's async pools. Each connection has an [`Observer`]. The pools are configured never to close a
+//! healthy connection unless this crate marks it as broken.
 
 use diesel::{
     ConnectionError, ConnectionResult, QueryResult,
@@ -21,11 +22,11 @@ use crate::{
 pub type Bb8 = bb8::Pool<AsyncMysqlConnection>;
 pub type Deadpool = deadpool::Pool<AsyncMysqlConnection>;
 
-/// Asks again after an error. No function: its closure would make the futures of callers with any connection not
-/// `Send`.
+/// Evaluates `$query` again after an error. This is a macro because a function would need a closure, and the futures of
+/// callers that are generic over the connection would then not be `Send`.
 macro_rules! retry_on_error {
     ($query:expr) => {{
-        // `KILL` may interrupt so many attempts in a row.
+        // `KILL QUERY` may interrupt many consecutive attempts.
         let mut left = 30;
         loop {
             left -= 1;
@@ -53,7 +54,8 @@ pub fn deadpool(options: &WorkerOptions) -> Deadpool {
     deadpool::Pool::builder(manager(options)).max_size(options.connections as usize).build().expect("a pool")
 }
 
-/// Diesel's own ping, interrupted by `KILL QUERY`, would close a healthy connection.
+/// Returns a manager whose ping is retried. With Diesel's own ping, the pool would close a healthy connection whenever
+/// `KILL QUERY` interrupted the ping.
 fn manager(options: &WorkerOptions) -> AsyncDieselConnectionManager<AsyncMysqlConnection> {
     let mut config = ManagerConfig::default();
     config.custom_setup = Box::new(|url| Box::pin(connect(url.to_owned())));

@@ -1,4 +1,5 @@
-//! Does what a plan says in a task, and tells the parent what came of it, also if its future was dropped.
+//! Runs a planned section on an async connection, and reports the result to the parent process, even if the future was
+//! dropped.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -33,20 +34,22 @@ use crate::{
     workload::{End, Plan, TaskPlan},
 };
 
-/// Also on a server that is stopped for a while, and on a busy machine.
+/// A session must release its locks within this time after its future is dropped. The limit allows for a paused server
+/// and a busy machine.
 const FREE_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 pub struct TaskRunner<'t> {
     pub runner: SectionRunner<'t>,
     pub runtime: &'t Runtime,
-    /// For who looks whether a session that was given up holds a lock.
+    /// The URL for a separate connection, which checks whether the session of a dropped future still holds a lock.
     pub url: &'t str,
     pub plan: &'t Plan,
     pub task_plan: TaskPlan,
 }
 
-/// What the closure has seen.
+/// Facts that are recorded while a section runs. They are kept outside the future, so that they survive if it is
+/// dropped.
 struct Progress {
     begun: Instant,
     waited: OnceLock<Duration>,
@@ -98,7 +101,7 @@ impl TaskRunner<'_> {
             nested_in_same_lock: false,
         })
         .send();
-        // Back to its pool, where deadpool keeps it until it is wanted.
+        // Return the connection to its pool. deadpool keeps it there until the next checkout.
         self.runtime.block_on(async { drop(conn) });
         if let Err(panic) = ended {
             runner.report_unplanned_panic(plan, &*panic);
@@ -173,7 +176,8 @@ impl TaskRunner<'_> {
         Ok(result_of_section(&value, guard.release().await.err().as_ref()))
     }
 
-    /// A read-modify-write of the counter of every lock that it has alone, with nothing but the locks to protect it.
+    /// Reads and then increments the counter of each lock that the section holds exclusively. Only the locks protect
+    /// these updates.
     async fn work<C: NamedLockConnection>(self, conn: &mut C, progress: &Progress) -> Result<(), WorkError> {
         let plan = self.plan;
         let (shares, counters) = (plan.subject.shares(), plan.subject.counters());
@@ -211,7 +215,8 @@ impl TaskRunner<'_> {
         }
     }
 
-    /// Tells when a session holds no lock any more whose section was dropped.
+    /// Waits until the session of a dropped future holds no lock, and reports how long that took. Reports a leak if it
+    /// takes longer than [`FREE_WITHIN`].
     fn report_when_free(self, connection: u64) {
         let dropped = Instant::now();
         let mut monitor = None;
@@ -231,7 +236,8 @@ impl TaskRunner<'_> {
         Message::GivenUp(GivenUp { connection, free_after }).send();
     }
 
-    /// `None` if the one that looks was interrupted.
+    /// Returns whether the session `connection` holds any lock, or `None` if the check on the `monitor` connection
+    /// fails.
     fn holds_any(self, monitor: &mut Option<MysqlConnection>, connection: u64) -> Option<bool> {
         let mut conn = monitor.take().or_else(|| MysqlConnection::establish(self.url).ok())?;
         let held = held_locks::holds_any(&mut conn, connection, all_locks()).ok()?;

@@ -1,4 +1,4 @@
-//! Locks that are held at the same time: what one more section costs, and what it costs to list them.
+//! Measures the cost of one more section, and of listing all locks, while many locks are held.
 
 use diesel::{MysqlConnection, connection::SimpleConnection, prelude::*};
 use diesel_named_lock::{NamedLockError, NamedLockExt, operator::named_locks};
@@ -40,7 +40,7 @@ pub fn measure() -> Vec<Figure> {
     figures.into_iter().flatten().collect()
 }
 
-/// Until so many are held, by sessions of fifty each.
+/// Adds sessions to `holders` until they hold `size` locks in total.
 fn hold(server: &Server, holders: &mut Vec<MysqlConnection>, size: u32) {
     while holders.len() * LOCKS_PER_SESSION < size as usize {
         let first = holders.len() * LOCKS_PER_SESSION;
@@ -51,7 +51,7 @@ fn hold(server: &Server, holders: &mut Vec<MysqlConnection>, size: u32) {
     }
 }
 
-/// Of one name after the other.
+/// Runs an empty section. Each `number` selects a different lock name.
 fn section(conn: &mut MysqlConnection, number: u32) {
     let name = format!("bench:more:{number}");
     conn.with_named_lock(name, LOCK_TIMEOUT, |_| Ok::<_, NamedLockError>(())).expect("a section");

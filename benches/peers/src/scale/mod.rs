@@ -1,5 +1,5 @@
-//! What a section costs when there is much of something: processor time of client and server, which hardly depends on
-//! what else the machine does.
+//! Measures how the cost of a call changes with many threads, sessions or held locks. The cost is the CPU time of the
+//! client and the server, which hardly depends on other load on the machine.
 
 mod held;
 mod queued_threads;

@@ -1,4 +1,4 @@
-//! Threads of one process that are in line for one lock.
+//! Measures the cost of a section while many threads queue for one lock in a `NamedLockPool`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sessions that wait for one lock in the server.
+//! Measures the server's cost per section while many sessions wait for one lock.
 
 use std::{
     thread,
@@ -17,7 +17,7 @@ use crate::{cpu::cpu_micros_of, figure::Figure};
 const SIZES: [u32; 2] = [10, 1000];
 const NAME: &str = "bench:sessions";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
-/// Of all sessions together.
+/// The number of sections in one round, divided equally among the sessions.
 const TOTAL_SECTIONS: u32 = 4000;
 
 pub fn measure() -> Vec<Figure> {
@@ -31,7 +31,8 @@ pub fn measure() -> Vec<Figure> {
     SIZES.map(figure).into()
 }
 
-/// All wait before the first has its turn. Each asks again when it had one, until all have had the same number.
+/// Returns the server's CPU time per section with `size` competing sessions. The measurement starts once all sessions
+/// are waiting. Each session then acquires the lock repeatedly until it has run its share of the sections.
 fn cpu_micros_per_section(server: &Server, size: u32) -> f64 {
     let pid = server.pid().expect("a private server");
     let mut holder = MysqlConnection::establish(server.url()).expect("a connection");
@@ -59,7 +60,8 @@ fn run_waiters(url: &str, size: u32) {
                     let section = nonblocking::NamedLockExt::with_named_lock(&mut conn, NAME, LOCK_TIMEOUT, work);
                     section.await.expect("a section");
                 }
-                // Its end would cost the server something, too.
+                // Keep the connection open until all tasks have finished, because closing it would also use the
+                // server's CPU time.
                 conn
             });
         }
