@@ -84,8 +84,8 @@ pub fn lock(name: &str) -> NamedLock {
     NamedLock::new(name).unwrap().timeout(PATIENCE)
 }
 
-/// Returns a lock with a new name, which is therefore free on every node. A lock that was just used may still be held
-/// on one node, because a release does not wait for confirmations that it does not need.
+/// Returns a lock with a new name, for a section that must acquire all nodes or a particular node. A lock that was just
+/// used may still be held on one node, because a release does not wait for confirmations that it does not need.
 pub fn unheld_lock() -> NamedLock {
     lock(&fresh("unheld"))
 }

@@ -110,7 +110,8 @@ fn a_guard_moves_its_home_to_the_promoted_server_unless_a_transaction_is_open() 
     guard.release().expect("two of three");
 }
 
-/// The crate's migration support marks its connection as broken, so a section must still succeed after that.
+/// A closure may succeed and still leave its connection marked as broken. For example, migrations do that if they can't
+/// restore the session's settings.
 #[test]
 fn a_section_that_marks_its_connection_broken_is_ok_if_no_transaction_is_open() {
     fn mark_broken<C: Connection>(conn: &mut C) {

@@ -179,9 +179,9 @@ fn a_node_that_hung_during_the_acquire_is_acquired_later_on_another_connection()
     assert_free(servers(), &name);
 }
 
-/// A node that is acquired again becomes a member as soon as a majority has confirmed the lock. This test rules out
-/// that the node waits for its own periodic check. The node's new session doesn't have the short `wait_timeout`, so
-/// that check is not due before the test ends.
+/// A node that is acquired again becomes a member as soon as a majority has confirmed the lock, without waiting for its
+/// own periodic check. In this test, that check never becomes due, because the node's new session doesn't have the
+/// short `wait_timeout`.
 #[test]
 fn a_node_that_is_acquired_again_counts_for_the_majority_before_its_own_next_check() {
     let (pools, name) = (urls(servers()).map(pool_to), fresh("acquired_again"));

@@ -1,4 +1,5 @@
-//! Tests that invalid quorum settings and unsupported locks are refused. None of these tests has a reachable server.
+//! Tests that invalid quorum settings and unsupported locks are refused. The quorum refuses them before any I/O, so
+//! these tests need no server.
 
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ fn a_response_time_limit_below_a_millisecond_or_above_an_hour_is_refused() {
 }
 
 #[test]
-fn unsupported_kinds_of_lock_are_refused_without_a_reachable_node() {
+fn multi_name_locks_permits_shared_locks_and_reentrant_locks_are_refused() {
     let quorum = builder_with_nodes(&["a", "b", "c"]).build().unwrap();
     let locks = [
         NamedLock::all_of(["one", "two"]).unwrap(),

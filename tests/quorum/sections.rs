@@ -323,8 +323,9 @@ fn a_guard_that_is_used_again_and_again_keeps_its_home() {
 fn a_closure_may_leave_its_connection_unused_for_most_of_the_idle_limit() {
     let (quorum, name, limit) = (quorum(), fresh("alone"), SHORT_IDLE_LIMIT);
     let mut guard = quorum.acquire(&lock(&name).idle_limit(limit)).unwrap();
-    // Sleep for more than two thirds of the idle limit, after which a silent member counts as lost. Don't sleep much
-    // longer, because on a busy machine the session could then time out before its next check.
+    // A silent member counts as lost after two thirds of the idle limit, so leave the connection unused for longer than
+    // that. Stay well below the whole limit, because on a busy machine the session could time out before its next
+    // check.
     guard.with_conn(|_| thread::sleep(limit * 7 / 10)).unwrap();
     // The two sleeps together exceed the idle limit.
     thread::sleep(limit * 4 / 10);

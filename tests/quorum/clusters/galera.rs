@@ -19,7 +19,7 @@ use super::*;
 static CLUSTER: SharedCluster<Cluster> = SharedCluster::new(Cluster::start);
 
 /// Runs `test` on the shared Galera cluster, or skips it unless the server is the main MariaDB release. MySQL has no
-/// Galera, and another MariaDB release needs different commands to partition a node.
+/// Galera. One MariaDB release is enough, and another release would need different commands to partition a node.
 fn on_galera(test: impl FnOnce(&mut Cluster)) {
     if Product::wanted() == Product::MariaDb {
         CLUSTER.with(test);

@@ -1,6 +1,6 @@
-//! The *storm* is a stress test. Threads and processes, called *contenders*, compete for one lock while random faults
-//! kill or suspend servers, sessions, statements and contenders. The contenders record their sections in a *history*
-//! file, and a checker then verifies that no two sections that returned `Ok` overlapped.
+//! The *storm* is a stress test. Its *contenders* are threads in several processes. They compete for one lock while
+//! random faults kill or suspend servers, sessions, statements and processes. The contenders record their sections in a
+//! *history* file, and a checker then verifies that no two sections that returned `Ok` overlapped.
 //!
 //! `QUORUM_STORM=20000 cargo test --all-features --test quorum storm -- --nocapture` runs until 20,000 sections have
 //! returned `Ok`.
@@ -127,8 +127,8 @@ fn storm(ok: usize) -> Report {
     Report { server, time, faults, had_all_faults_and_a_loss, verdict: check(&progress.events, BOUNDS), free_after }
 }
 
-/// Shows why a majority at the start of a section is not enough, and the release must confirm the lock. The test also
-/// verifies that the checker would report the overlap if both sections had returned `Ok`.
+/// A section can lose the majority with which it started, which is why the release must confirm the lock. This test
+/// also verifies that the checker would report the overlap if both sections had returned `Ok`.
 #[test]
 fn a_section_that_loses_its_majority_overlaps_the_next_holder_and_returns_lost() {
     let (name, temp_history) = (fresh("at_the_grant"), TempHistory::new());
