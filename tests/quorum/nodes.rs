@@ -52,24 +52,25 @@ fn a_node_that_refuses_connections_is_skipped_and_does_not_delay_the_next_sectio
 }
 
 #[test]
-fn two_nodes_that_refuse_connections_cause_a_no_majority_error_and_leave_the_lock_free() {
-    let [a, ..] = urls(servers());
+fn two_nodes_that_refuse_connections_cause_a_no_majority_error_without_a_lock_request_to_the_third() {
+    let (proxy, refusing) = (InterruptingProxy::to(servers()[0].tcp_url()), test_server::with_scheme(REFUSING_ADDRESS));
+    // The proxy counts each statement that it interrupts, so it reveals any request for the lock on node `a`.
+    proxy.interrupt(1, "GET_LOCK(");
     let quorum =
-        builder_for_urls([a, &test_server::with_scheme(REFUSING_ADDRESS), &test_server::with_scheme(REFUSING_ADDRESS)])
-            .answer_within(Duration::from_secs(2))
-            .build()
-            .unwrap();
+        builder_for_urls([proxy.url(), &refusing, &refusing]).answer_within(Duration::from_secs(2)).build().unwrap();
     let name = fresh("alone");
-    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. On a
-    // busy machine, a node may first be reported as silent instead, so retry.
-    wait_until("both to be told as failed", || {
+    // The error must include the connection failures of `b` and `c`, even if the last attempt skipped those nodes. Node
+    // `a` must have connected, because otherwise it could not have received a request anyway. On a busy machine, any
+    // node may first be reported as silent instead, so retry.
+    wait_until("`a` to connect, and the other nodes to be reported as failed", || {
         let outcome = quorum.run(&lock(&name).timeout(Duration::from_secs(1)), |_| Outcome::Ok(()));
         let error = outcome.expect_err("no majority");
         assert!(matches!(error, QuorumError::NoMajority { needed: 2, .. }), "{error}");
         assert!(error.is_transient() && !error.work_ran());
-        ["b", "c"]
-            .iter()
-            .all(|node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1")))
+        assert_eq!(proxy.interrupted(), 0, "the lock was requested without a majority: {error}");
+        let has_refused =
+            |node| matches!(node_state(&error, node), NodeState::Failed(why) if why.contains("127.0.0.1"));
+        *node_state(&error, "a") == NodeState::NotAsked && has_refused("b") && has_refused("c")
     });
     assert_free(servers(), &name);
 }
