@@ -1,5 +1,5 @@
-//! Keeps the names of the first release available, so that programs written for that release still compile.
-//! `docs/upgrading.md` lists the replacements.
+//! Keeps the names from the first version of this crate available, so that programs written for that version still
+//! compile. `docs/upgrading.md` lists the replacements.
 //!
 //! Items that only moved to another module are re-exported. Their users get no warning, because `#[deprecated]` has no
 //! effect on a `use`. We don't use type aliases for these items, because an alias would make glob imports ambiguous.

@@ -61,7 +61,7 @@ impl Deadline {
         }
     }
 
-    /// Returns whether the caller is willing to wait for a lock that is not free, which is the case unless the timeout
+    /// Returns whether the caller is willing to wait for a lock that is not free. This is `false` only if the timeout
     /// is zero.
     pub(crate) fn waits(self) -> bool {
         self.timeout != Timeout::After(Duration::ZERO)

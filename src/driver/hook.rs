@@ -28,7 +28,8 @@ pub(super) fn install<C: AnyConnection>(conn: &mut C) {
     }
 }
 
-/// Returns whether a statement has failed since the cache was last cleared, or `None` if our hook is not installed.
+/// Returns whether a statement has failed since the cache was last cleared. Returns `None` if our hook is not
+/// installed.
 pub(crate) fn has_failed<C: AnyConnection>(conn: &mut C) -> Option<bool> {
     conn.instrumentation().downcast_ref::<Hook>().map(|hook| hook.has_failed)
 }

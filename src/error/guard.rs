@@ -1,4 +1,4 @@
-//! The errors of lock guards. Each error returns the connection or the guard to the caller.
+//! The errors of lock guards. Each error contains the connection or the guard, so that the caller gets it back.
 
 use std::{error::Error, fmt, time::Duration};
 

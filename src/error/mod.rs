@@ -283,7 +283,7 @@ pub enum NamedLockError {
         expected: ConnectionId,
         /// The connection id of the replacement session, which the closure left in place of the original.
         found: ConnectionId,
-        /// Whether the original session was killed, and a later check confirmed that it no longer held the lock.
+        /// `true` if the original session was killed and a later check confirmed that it no longer held the lock.
         ///
         /// If this field is `false` and `source` is `None`, the original session did not seem to hold the lock for
         /// this section. The possible reasons are that the session had lost the lock, that an outer section
@@ -370,7 +370,7 @@ impl NamedLockError {
         )
     }
 
-    /// Returns whether the closure has not run and the same call may succeed later.
+    /// Returns `true` if the closure has not run and the same call may succeed later.
     ///
     /// The result describes **the section that created the error**. That section may be nested in an outer closure that
     /// has already written data. Before you retry, also check that the outer closure has not started, as [the example

@@ -129,7 +129,7 @@ impl Policy {
         self.no_retry_after_failure || self.is_last_attempt(attempt)
     }
 
-    /// Returns whether `past` failed or was abandoned, and will not be retried.
+    /// Returns whether `past` is a failed or abandoned run that will not be retried.
     pub(super) fn gives_up(&self, past: PastRun) -> bool {
         past.end != RunEnd::Succeeded && self.retry_delay(past).is_none()
     }

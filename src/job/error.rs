@@ -156,8 +156,8 @@ pub enum JobError {
         reason: String,
     },
 
-    /// The ledger table has the format of an older release, but this call needs the upgraded table. The closure has not
-    /// run.
+    /// The ledger table has the format of an older version of this crate, but this call needs the upgraded table. The
+    /// closure has not run.
     #[error(
         "job `{job}` has not run: periods, retries, locks per key or database and `make_due` need a newer table `named_lock_ledger`; run \
          this crate's migration `00000000000004-namedlock_upgrade_named_lock_ledger` \

@@ -1,10 +1,11 @@
 //! Flags that describe a run and have no column of their own in the ledger.
 //!
-//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Releases
-//! before 0.2.1 at most test whether that column equals `runs`, so they ignore the flags and can use the same table.
+//! The flags are stored in the column `waived_run`, as a multiple of [`UNIT`] plus the number of the run. Versions of
+//! this crate before 0.2.1 either don't read that column or only test whether it equals `runs`. They therefore ignore
+//! the flags, and can use the same table.
 //!
-//! The stored flags become invalid when any release starts another run, because the run number then no longer matches.
-//! `make_due` removes the flags by overwriting the column.
+//! The stored flags become invalid when any version of this crate starts another run, because the run number then no
+//! longer matches. `make_due` removes the flags by overwriting the column.
 
 /// The factor that separates the two parts of `waived_run`: the flags are the quotient, and the run number is the
 /// remainder.

@@ -12,8 +12,9 @@
 // * A period, key or interval is *given up* when its last allowed attempt has failed or was abandoned.
 // * A run is *waived* when `make_due` has been called since its start. A waived run does not delay the next run.
 // * The ledger is *upgraded* if it has the six columns that were added after 0.1. The code works with both formats.
-// * *Older releases* are those before 0.2.1, which may write to the same table at the same time. Version 0.1 uses only
-//   the original columns. Version 0.2.0 uses all columns, but writes neither a period row nor flags (see `flags`).
+// * *Older versions* are the versions of this crate before 0.2.1, which may write to the same table at the same time.
+//   Version 0.1 uses only the original columns. Version 0.2.0 uses all columns, but writes neither a period row nor
+//   flags (see `flags`).
 //
 // # The steps of a run
 //

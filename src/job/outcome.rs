@@ -112,12 +112,12 @@ pub struct JobStatus {
     pub last_success: Option<SystemTime>,
     /// The number of runs that failed or were abandoned since the last successful run.
     pub failures: u64,
-    /// Whether the run failed or was abandoned, and was the last attempt for its period, key or interval.
+    /// Whether this is a failed or abandoned run that was the last attempt for its period, key or interval.
     ///
     /// `given_up` stays true until the next run starts, or until you call
     /// [`make_due`](crate::job::SingletonJob::make_due).
     ///
-    /// Releases of this crate before 0.2.1 don't record that an attempt was the last one, and neither does a ledger
+    /// Versions of this crate before 0.2.1 don't record that an attempt was the last one, and neither does a ledger
     /// that is not upgraded. For such runs, `given_up` depends only on the options of the job on which you call
     /// `status`.
     pub given_up: bool,

@@ -1,7 +1,7 @@
 //! The steps of a run that blocking and async jobs share. The callers in `blocking` and `nonblocking` acquire the locks
 //! and run the closure.
 //!
-//! Every run, in every release of this crate, holds the job's lock while it reads the ledger and records its start. A
+//! Every run, in every version of this crate, holds the job's lock while it reads the ledger and records its start. A
 //! run with `lock_per_key` acquires its key lock first, stores the name of that lock in the key's row, and releases the
 //! job's lock once the start is recorded. Whoever holds the job's lock can therefore find every run in progress, so
 //! machines with and without `lock_per_key` never run the same key at once.

@@ -52,8 +52,8 @@ pub(super) struct Row {
     pub(super) connection_id: u64,
     tracked: Tracked,
     pub(super) reader: Reader,
-    /// The sum of `runs` over all keys that an older release has started since the run in the period row. This field
-    /// is set only in a job row that such a key has overwritten.
+    /// The sum of `runs` over all keys that an older version of this crate has started since the run in the period
+    /// row. This field is set only in a job row that such a key has overwritten.
     pub(super) old_key_runs: Option<u64>,
 }
 

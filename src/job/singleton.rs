@@ -257,7 +257,7 @@ impl SingletonJob {
     /// a key from running twice when only some machines use `lock_per_key`. A machine without the option holds the
     /// job's lock for its whole run. A call waits for the job's lock for 10 seconds, or for the timeout of
     /// [`wait_for_lock`](Self::wait_for_lock) if that is longer. If the wait times out and the key still has to be run,
-    /// the call returns [`JobError::OtherKeyRunning`]. For machines with an older release, see
+    /// the call returns [`JobError::OtherKeyRunning`]. For machines with an older version of this crate, see
     /// [Upgrading](crate::docs::upgrading).
     ///
     /// If a host vanishes while it records the start of a key, no other key can start until that host's
@@ -378,8 +378,8 @@ impl SingletonJob {
         &self.lock.names()[0]
     }
 
-    /// Returns the name of the lock that is held during a run: the job's name, or a hashed name with
-    /// [`lock_per_key`](Self::lock_per_key).
+    /// Returns the name of the lock that is held during a run. By default, this is the job's name. If the job has a key
+    /// and uses [`lock_per_key`](Self::lock_per_key), it is a hash of the job's name and the key.
     ///
     /// This method ignores [`per_database`](Self::per_database), because it has no connection on which to look up the
     /// database. For a job with that option, use [`lock_name_on`](Self::lock_name_on).

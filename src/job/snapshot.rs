@@ -1,11 +1,11 @@
 //! Combines the ledger rows of one job, and determines which row describes the job's last period.
 //!
-//! Version 0.2.0 of this crate records a period only in the job row, and all releases before 0.2.1 overwrite that row
-//! whenever they run a key. This release therefore writes the run of a period to two rows. One is the job row, where
-//! 0.2.0 looks for it. The other is the *period row*, which has a reserved key, so older releases treat it as an
+//! Version 0.2.0 of this crate records a period only in the job row, and all versions before 0.2.1 overwrite that row
+//! whenever they run a key. The current version therefore writes the run of a period to two rows. One is the job row,
+//! where 0.2.0 looks for it. The other is the *period row*, which has a reserved key, so older versions treat it as an
 //! unrelated key and leave it alone.
 //!
-//! If a job has periods, this release does not write the runs of its keys to the job row, unless they use
+//! If a job has periods, the current version does not write the runs of its keys to the job row, unless they use
 //! `at_most_every`.
 
 use super::row::{Reader, Row};
@@ -49,8 +49,8 @@ impl Snapshot {
         self.reader().is_some_and(|reader| reader.autocommits)
     }
 
-    /// Returns whether the job has a period that was recorded in this release's format. Periods that only version 0.2.0
-    /// has run are not detected here.
+    /// Returns whether the job has a period that was recorded in the format of this crate's current version. Periods
+    /// that only version 0.2.0 has run are not detected here.
     pub(super) fn has_periods(&self) -> bool {
         self.period.is_some() || self.job.as_ref().and_then(Row::flags).is_some_and(|flags| flags.is_for_period)
     }

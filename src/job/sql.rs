@@ -193,7 +193,8 @@ fn is_key() -> Fragment {
 }
 
 /// Builds the expression for [`Row::old_key_runs`]. Evaluating it reads all keys of a job, but the server does that
-/// only if the job has periods and its job row has no flags, as after a run of an older release.
+/// only if the job has periods and its job row has no flags, as is the case after an older version of this crate has
+/// run the job.
 fn old_key_runs(has_periods: bool) -> Fragment {
     let others = || raw("FROM named_lock_ledger AS other WHERE job = named_lock_ledger.job");
     let period_start = || sql("(SELECT started_at ? AND job_key = ?)", [others(), bytes(PERIOD_KEY)]);

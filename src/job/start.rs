@@ -24,7 +24,8 @@ use crate::{
 /// limit, so the server does not close the waiting session.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a run without a key, recorded by an older release, is assumed to have been for a period.
+/// If an older version of this crate recorded a run without a key, we assume for this long that the run was for a
+/// period.
 ///
 /// Such a run appears in the job row but in no key row. The run of a key that has since been removed looks the same, so
 /// the ledger can't tell the two cases apart.
@@ -129,8 +130,8 @@ impl SingletonJob {
         unfinished.is_some_and(|row| ![self.lock_name(), self.job_lock()].contains(&snapshot.lock_of(row, self.name())))
     }
 
-    /// Returns whether the ledger shows that the job has run with periods, in this release or an older one. If so, the
-    /// run of a key must not overwrite the job row, unless it has an interval.
+    /// Returns whether the ledger shows that the job has run with periods, in any version of this crate. If so, the run
+    /// of a key must not overwrite the job row, unless it has an interval.
     async fn has_periods<D: Driver<C>, C>(&self, conn: &mut C, snapshot: &Snapshot) -> Result<bool, JobError> {
         let is_recent = |row: &Row| row.reader.now.0 < row.started.0 + MAX_AGE_OF_OLD_PERIOD;
         match &snapshot.job {

@@ -326,8 +326,8 @@ impl<C: AnyConnection> Leadership<C> {
         Self { watched: Some(watched), requests, term }
     }
 
-    /// Returns whether this process is the leader, which means that it has not been asked to step down and the lock is
-    /// not known to be lost. Once this method has returned `false`, it always returns `false`.
+    /// Returns whether this process is the leader. It is the leader as long as it has not been asked to step down and
+    /// the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
     /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
     /// session has been silent for the [idle limit](super::LeaderElection::idle_limit), because the server may then

@@ -225,8 +225,8 @@ pub struct Leadership<C: AnyOwnedConnection> {
 }
 
 impl<C: AnyOwnedConnection> Leadership<C> {
-    /// Returns whether this process is the leader, which means that it has not been asked to step down and the lock is
-    /// not known to be lost. Once this method has returned `false`, it always returns `false`.
+    /// Returns whether this process is the leader. It is the leader as long as it has not been asked to step down and
+    /// the lock is not known to be lost. Once this method has returned `false`, it always returns `false`.
     ///
     /// A result of `true` is based on the last ping, so it may be out of date. The result is never `true` once the
     /// session has been silent for the [idle limit](LeaderElection::idle_limit), because the server may then give the

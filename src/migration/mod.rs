@@ -177,7 +177,7 @@ use crate::{
 /// The migrations that create this crate's tables: one for [fencing tokens](crate::fence::next_token), and one that
 /// records the runs of a [`SingletonJob`](crate::job::SingletonJob).
 ///
-/// They also upgrade the tables of any earlier release, keep every row, and are safe to repeat.
+/// They also upgrade the tables of any earlier version of this crate, keep every row, and are safe to repeat.
 ///
 /// The SQL is in the folder `migrations/` of this crate. Copy it if you would rather have it among your own migrations.
 /// The [module documentation](self#two-sets-of-migrations) shows how to run these migrations beside yours.

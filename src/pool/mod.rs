@@ -14,7 +14,7 @@
 //
 // A section may report success only if its lock was held to the end. A release confirms that, but a hand-off needs a
 // separate query. By default, the query comes before each hand-off. With *group confirmation*, which only the blocking
-// pool offers, a section may hand off first and then wait for a later response that *proves* several hand-offs at once
+// pool offers, a section may hand off first and then wait for a later response that confirms several hand-offs at once
 // (`crate::queue::group`).
 
 #[cfg(feature = "blocking")]

@@ -3,12 +3,13 @@
 //!
 //! While a lock is handed off from section to section, it stays with one session, which acquired it only once. If the
 //! server reports that this session holds the lock, the session must therefore have held the lock ever since the grant.
-//! So one response *proves* all earlier hand-offs.
+//! So one response proves that all earlier sections held the lock until they ended. We say that the response *confirms*
+//! their hand-offs.
 
 use super::sync::{Arc, Condvar, Deadline, Mutex, MutexGuard, lock, wait};
 
 /// The hand-offs of one lock since the server granted it. The group is owned by the section that currently holds the
-/// lock. Once the group is dropped, its unproven hand-offs can no longer be proven.
+/// lock. Once the group is dropped, no further hand-off can be confirmed.
 ///
 /// `S` identifies the session that holds the lock.
 pub(crate) struct Group<S>(Arc<Shared<S>>);
@@ -22,7 +23,7 @@ pub(crate) struct Member<S> {
 
 struct Shared<S> {
     state: Mutex<State>,
-    /// Wakes the members when hand-offs are proven or the group ends.
+    /// Wakes the members when hand-offs are confirmed or the group ends.
     decided: Condvar,
     holder: S,
 }
@@ -34,7 +35,7 @@ struct State {
     proven: u32,
     /// Whether the release of the lock has begun. From then on, finding the lock free does not mean that it was lost.
     is_releasing: bool,
-    /// Whether the group has ended, after which no further hand-off can be proven.
+    /// Whether the group has ended. From then on, no further hand-off can be confirmed.
     has_ended: bool,
 }
 
@@ -57,8 +58,8 @@ impl<S> Group<S> {
         state.joined - state.proven
     }
 
-    /// Marks all hand-offs so far as proven. Call this when the server has confirmed that the session holds the lock,
-    /// or that the session held the lock until it was released.
+    /// Marks all hand-offs so far as confirmed. Call this when the server has confirmed that the session holds the
+    /// lock, or that the session held the lock until it was released.
     pub(crate) fn prove(&self) {
         let state = lock(&self.0.state);
         let joined = state.joined;
@@ -72,7 +73,7 @@ impl<S> Group<S> {
     }
 
     /// Ends the group after the lock was released. If the server confirmed that the lock `was_held` until the release,
-    /// all hand-offs are proven.
+    /// all hand-offs count as confirmed.
     ///
     /// Call this before the session can acquire the lock again. Otherwise a member could mistake the new acquisition
     /// for proof that the lock was held all along.
@@ -114,7 +115,7 @@ impl<S> Member<S> {
         }
     }
 
-    /// Marks the hand-offs of this member and of all earlier members as proven. Call this when a query that was sent
+    /// Marks the hand-offs of this member and of all earlier members as confirmed. Call this when a query that was sent
     /// after the end of this member's section shows that the session holds the lock.
     ///
     /// Does nothing once the group has ended, because the session may have acquired the lock again since then.

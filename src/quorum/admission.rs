@@ -33,8 +33,8 @@ pub(super) struct Admission {
 }
 
 impl Capacity {
-    /// Creates the semaphore. The number of shares is the largest number of connections that a majority of the pools
-    /// can each provide.
+    /// Creates the semaphore. The number of shares is the largest `n` for which a majority of the pools allow at least
+    /// `n` connections.
     pub(super) fn new(mut pool_sizes: Vec<u32>, majority: usize) -> Arc<Self> {
         pool_sizes.sort_unstable();
         let size = pool_sizes[pool_sizes.len() - majority];

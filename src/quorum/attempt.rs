@@ -31,7 +31,8 @@ use crate::{
     time::Deadline,
 };
 
-/// How long a release waits for a further reply before it continues without the confirmations that it does not need.
+/// How long to wait for the next reply while releasing the lock. After this time, the attempt stops waiting for any
+/// node whose confirmation it does not need.
 const RELEASE_GRACE: Duration = Duration::from_millis(20);
 
 /// One try to acquire the lock on a majority of the nodes. If it succeeds, the `QuorumGuard` keeps the attempt, and
@@ -136,7 +137,7 @@ where
     }
 
     /// Ends the section and releases the lock. Returns `Lost` if too few nodes confirm that the lock was held until
-    /// now, or else `TransactionLeftOpen` if the closure left a transaction open.
+    /// now. Otherwise, returns `TransactionLeftOpen` if the closure left a transaction open.
     pub(super) fn finish(&mut self) -> Result<(), QuorumError> {
         self.is_ending = true;
         let members = self.shared.members.end_section();
@@ -195,8 +196,9 @@ where
                         _ => "no response in time".to_owned(),
                     };
                     self.shared.members.remove_node(node, reason);
-                    // The node may recover before the section ends, so it needs a worker. Start a new one, because
-                    // the old worker has exited if one of the application's hooks panicked on its thread.
+                    // The node may recover before the section ends, so it needs a worker. Start a new one, because the
+                    // old worker may have exited. That happens if one of the application's hooks panics on the worker's
+                    // thread.
                     self.workers.stop(node);
                     self.workers.spawn_if_missing(node);
                     continue;
@@ -270,8 +272,8 @@ where
     /// Chooses the home, which is the member whose connection the closure gets. Returns `None` if the lock is lost.
     ///
     /// The first choice is [`preferred_home`](Self::preferred_home), and the second is the first writable member. If no
-    /// member is known to be writable, this picks a member outside `fresh`, because its server info is stale and it may
-    /// have been promoted since. The last resort is the first member.
+    /// member is known to be writable, this picks a member that is not in `fresh`. The cached server info of such a
+    /// member is stale, so its server may have been promoted in the meantime. The last resort is the first member.
     fn home(&self, fresh: NodeSet) -> Option<usize> {
         let current = self.members().current();
         let can_write = |node: &usize| self.records[*node].server_info.as_ref().is_some_and(|info| !info.is_read_only);
@@ -351,8 +353,9 @@ where
     fn collect_replies(&mut self, command: Command) -> Step {
         let mut uses_grace_period = command == Command::Release;
         loop {
-            // Wake up before the replies are due in two cases. While waiting for the lock, check periodically that the
-            // server is alive. While releasing, see whether the missing replies are needed at all.
+            // There are two reasons to wake up before the replies are due. While waiting for the lock, we check
+            // periodically that the server is alive. While releasing, we check whether the missing replies are needed
+            // at all.
             let wake_at = match command {
                 Command::Wait => Some(Instant::now() + self.quorum.answer_within),
                 _ => uses_grace_period.then(|| Instant::now() + RELEASE_GRACE),
@@ -399,8 +402,8 @@ where
                 Response::Busy
             }
             Reply::Released { left_open } => {
-                // `take_back` also suspects an open transaction if the connection is merely marked as broken. If the
-                // release found no transaction on this node, discard that error.
+                // `take_back` may have stored an error in `self.left_open` merely because the connection was marked as
+                // broken. Discard that error if the release found no open transaction on this node.
                 self.left_open = self.left_open.take().filter(|(open_on, _)| left_open || *open_on != node);
                 record.state = if self.is_ending { NodeState::Confirmed } else { NodeState::NotAsked };
                 Response::Done

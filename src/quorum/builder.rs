@@ -33,9 +33,10 @@ where
     /// All programs must give the same names to the same servers, because the names determine the order in which the
     /// nodes are locked.
     ///
-    /// A section uses one connection from each pool while it waits for the lock and while it holds the lock. It
-    /// periodically needs a second connection to check its [home](Self::home), or a node on which it is waiting. So
-    /// make each pool larger than the number of different locks that this process waits for or holds at the same time.
+    /// A section uses one connection from each pool while it waits for the lock and while it holds the lock. The
+    /// section periodically needs a second connection from a pool, to check that its [home](Self::home) is reachable,
+    /// or that a node is still reachable while the section waits there. So make each pool larger than the number of
+    /// different locks that this process waits for or holds at the same time.
     ///
     /// During an outage, r2d2 pauses between its attempts to connect. A pause lasts up to half of the pool's
     /// `connection_timeout`, so up to 15 seconds by default. Shorten `connection_timeout` if you want a recovered
@@ -57,7 +58,7 @@ where
     /// Sets the node whose connection the closure receives, and requires every majority to include this node.
     ///
     /// Suppose that all programs require the same home, and that all data that the lock protects is on that server.
-    /// Then `Ok` gives the same guarantee as a single-server lock, even against sections that end as
+    /// Then `Ok` gives the same guarantee as a single-server lock. This is true even if other sections end as
     /// [`Lost`](super::QuorumError::Lost). The drawback is that nobody can acquire the lock while that server is
     /// unavailable.
     pub fn required_home(mut self, name: impl Into<String>) -> Self {

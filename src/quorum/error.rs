@@ -116,7 +116,7 @@ impl QuorumError {
         }
     }
 
-    /// Returns whether the closure has not run and the same call may succeed later.
+    /// Returns `true` if the closure has not run and the same call may succeed later.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
@@ -137,7 +137,7 @@ pub struct NodeReport {
     pub state: NodeState,
 }
 
-/// The state of one node with respect to the lock that the error is about.
+/// The state of the requested lock on one node, as reported in an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {

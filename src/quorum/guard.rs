@@ -78,20 +78,21 @@ where
     ///
     /// # Errors
     ///
-    /// Returns the error of [`with_conn`](Self::with_conn).
+    /// Fails in the same way as [`with_conn`](Self::with_conn).
     pub fn with_home<T>(&mut self, work: impl FnOnce(&str, &mut PooledConnection<M>) -> T) -> Result<T, QuorumError> {
         self.lend_to(|home, guard| work(home, guard)).ok_or_else(|| self.attempt.lost())
     }
 
-    /// Runs `work` with the home node's name and connection, and returns the connection to its worker even if `work`
-    /// panics. Returns `None` without running `work` if the lock is lost.
+    /// Runs `work` with the home node's name and connection. Afterwards, the node's worker gets the connection back,
+    /// even if `work` panics. Returns `None` without running `work` if the lock is lost.
     fn lend_to<T>(&mut self, work: impl FnOnce(&str, &mut NodeGuard<M>) -> T) -> Option<T> {
         let Some((node, guard)) = self.attempt.lend() else {
             self.attempt.update_member_states();
             return None;
         };
         let (home, attempt) = (self.attempt.node_name(node), &mut self.attempt);
-        // `thread::panicking` can't tell whether `work` has panicked, since a destructor may call this during a panic.
+        // Use a scope guard to detect a panic in `work`. `thread::panicking` would not do, because it is also true if a
+        // destructor calls this method during an earlier panic.
         let mut lent = scopeguard::guard(guard, |guard| attempt.take_back(node, guard, true));
         let value = work(&home, &mut lent);
         let guard = ScopeGuard::into_inner(lent);
@@ -126,9 +127,10 @@ where
         }
     }
 
-    /// Returns whether the lock is known to be lost. The lock is lost when so many nodes have lost it or stopped
-    /// responding that the rest are not a majority. Losing the required home also loses the lock. Once this method has
-    /// returned `true`, it always returns `true`, and [`release`](Self::release) returns [`QuorumError::Lost`].
+    /// Returns whether the lock is known to be lost. A node stops counting when it loses the lock or stops responding.
+    /// The lock is lost when the remaining nodes are not a majority, or when the required home stops counting. Once
+    /// this method has returned `true`, it always returns `true`, and [`release`](Self::release) returns
+    /// [`QuorumError::Lost`].
     ///
     /// This method does no I/O. The background threads notice a killed session within a third of the [idle
     /// limit](crate::NamedLock::idle_limit), and an unresponsive node within two thirds of it.
@@ -145,9 +147,9 @@ where
 
     /// Returns the names of the nodes that currently count as holding the lock, according to the latest checks.
     ///
-    /// The guard keeps trying to acquire the lock on nodes that lost it or were unusable at the start. After such a
-    /// node grants the lock, a majority of the nodes must confirm that they still hold the lock before the new node
-    /// counts. This takes one or two thirds of the idle limit.
+    /// The guard keeps trying to acquire the lock on nodes that lost it or were unusable at the start. When such a node
+    /// grants the lock, it does not count immediately. A majority of the nodes must first confirm that they still hold
+    /// the lock, which takes one third or two thirds of the idle limit.
     #[must_use]
     pub fn nodes(&self) -> Vec<&str> {
         self.attempt.member_names()

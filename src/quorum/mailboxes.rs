@@ -24,7 +24,7 @@ enum Mailbox<R> {
     Delivered(R),
     /// The attempt has stopped waiting, but the worker has not exited yet.
     Detached,
-    /// The worker has exited. This holds its last reply until the attempt takes it.
+    /// The worker has exited. Its last reply stays in the mailbox until the attempt takes it.
     Closed(Option<R>),
 }
 
@@ -165,7 +165,8 @@ mod tests {
         assert!(!mailboxes.expect(mailbox));
     }
 
-    /// The node's count of detached workers would never go down again, because only the worker decrements it.
+    /// A detached worker decrements its node's count of detached workers when it exits. If a worker could be detached
+    /// after it has exited, that count would never go down again.
     #[test]
     fn a_worker_that_exited_after_a_late_reply_is_not_detached() {
         let mailboxes = Mailboxes::new();

@@ -20,13 +20,13 @@ pub(super) struct MemberTracker {
 struct State {
     /// The members and candidates. This is `None` before the section begins and after the lock is released.
     membership: Option<Membership<Instant>>,
-    /// Whether the section has ended or forfeited its lock. In both cases, the set of members is frozen.
+    /// Set when the section ends or forfeits its lock. In both cases, the set of members is frozen.
     has_ended: bool,
     /// Whether [`MemberTracker::forfeit_lock`] has told the workers to release the lock.
     is_forfeited: bool,
     /// The nodes that lost the lock before the section began, and so must not become initial members.
     lost_before_section: NodeSet,
-    /// How long after its `last_contact` each member counts as lost.
+    /// How long each member may be silent before it counts as lost. The time is measured from `last_contact`.
     max_silence: Vec<Duration>,
     /// The start of each node's current silence. This is when the node granted the lock, when its last successful
     /// check was sent, or when `reset_silence` was called.
@@ -66,8 +66,8 @@ impl MemberTracker {
         Self { rules, state: Mutex::new(state), lost_signal: Condvar::new() }
     }
 
-    /// Accepts reports about `node` only from the worker with this mailbox from now on. If `mailbox` is `None`, the
-    /// reports of all workers about the node are ignored.
+    /// Sets the current worker of `node`, identified by its mailbox. From now on, only that worker's reports about the
+    /// node are accepted. If `mailbox` is `None`, all reports about the node are ignored.
     pub(super) fn set_current_worker(&self, node: usize, mailbox: Option<usize>) {
         self.lock().current_workers[node] = mailbox;
     }
@@ -129,7 +129,7 @@ impl MemberTracker {
             return;
         }
         (state.last_contact[node], state.loss_reasons[node]) = (sent_at, None);
-        // Remove the members that have been silent for too long first, so that their earlier confirmations can't help a
+        // First remove any members that have been silent for too long, so that their earlier confirmations can't help a
         // candidate to become a member.
         state.current();
         let Some(membership) = state.running_membership() else { return };
@@ -170,7 +170,7 @@ impl MemberTracker {
     }
 
     /// Declares the lock lost on all nodes. Each worker then releases its lock at its next periodic check, unless the
-    /// closure has its connection. Does nothing if the section has already ended.
+    /// closure is using that worker's connection. Does nothing if the section has already ended.
     pub(super) fn forfeit_lock(&self, reason: String) {
         let mut state = self.lock();
         let Some(membership) = state.running_membership() else { return };

@@ -77,22 +77,25 @@
 //
 // ## Why two sections that return `Ok` can't overlap
 //
-// This argument assumes that all clients have the same nodes, and that each node always leads to the same server.
+// This argument assumes that all clients have the same nodes, and that each node's pool always connects to the same
+// server.
 //
 // A server grants a named lock to one session at a time, and any two majorities of the same nodes have a node in
 // common. So two clients can never hold the lock on a majority at the same moment. It remains to show that a section
 // that returns `Ok` held a majority for its whole duration.
 //
-// A session that loses a named lock does not get it back unless it acquires the lock again. A worker does that only for
-// a node that is not a member, and the set of members is frozen before the release starts. So when a member
-// confirms a check or its release, its session has held the lock without interruption since the grant. If enough nodes
-// were members from the start and confirm their releases, they held the lock throughout the section.
+// A session that loses a named lock does not get it back unless it acquires the lock again. A worker acquires the lock
+// again only if its node is not a member, and the set of members is frozen before the release starts. So if a member
+// confirms its lock, either in a check or at the release, its session has held the lock without interruption since the
+// grant. If enough nodes were members from the start and confirm their releases, they held the lock throughout the
+// section.
 //
-// A node that is acquired in the middle of a section needs more proof, because another client may have held a majority
-// before the grant. Such a candidate becomes a member only after enough members have confirmed their locks in queries
-// that were sent after the grant. Those members still held the lock at the moment of the grant, so the section had a
-// majority up to that moment. By induction, this is also true if some of those members were once candidates themselves.
-// The members that confirm the release cover the rest of the section, from the latest of their grants to the end.
+// If a node grants the lock in the middle of a section, the grant alone is not sufficient, because another client may
+// have held a majority before it. The node is therefore only a candidate. It becomes a member only after enough members
+// have confirmed their locks in queries that were sent after the grant. Those members still held the lock at the moment
+// of the grant, so the section had a majority up to that moment. By induction, this is also true if some of those
+// members were once candidates themselves. The section also had a majority for the remaining time, because the members
+// that confirm the release have all held the lock since the last of them acquired it.
 //
 // Mutual exclusion does not depend on any time limit, because a timeout can only remove a node from the count, and can
 // never add a node. Note that the guarantee does not cover a section that returns `Lost`, whose closure may still be
@@ -157,7 +160,7 @@ use crate::{
 /// passes a held lock to the next thread.
 type Turn = line::Turn<LockName, Infallible>;
 
-/// A group of three or more servers, called *nodes*, that holds each lock on a majority of them.
+/// A group of three or more servers, called *nodes*. A quorum holds each lock on a majority of its nodes.
 ///
 /// With three nodes, a section that holds the lock on two of them excludes all other sections. The lock therefore
 /// survives a failover or the loss of a node. It also works across a cluster, whose nodes don't know about each other's
@@ -211,13 +214,13 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// If the quorum's own sections are using all connections of the pools, a new section waits. It returns
 /// [`NoMajority`](QuorumError::NoMajority) if its timeout expires first. If other code is using all connections of the
-/// home's pool, a section waits for one until its timeout or its idle limit has passed. The section then chooses
-/// another home, unless you have set a [`required_home`](QuorumBuilder::required_home).
+/// home's pool, a section waits for a free connection until its timeout or its idle limit has passed. The section then
+/// chooses another home, unless you have set a [`required_home`](QuorumBuilder::required_home).
 ///
 /// If the home is unreachable for a whole idle limit while the closure runs, the quorum releases the lock on the other
-/// nodes, and the section ends as [`Lost`](QuorumError::Lost). The quorum checks the home on a spare connection from
-/// the home's pool, which sections leave free if they can. A home that refuses to open that connection also counts as
-/// unreachable.
+/// nodes, and the section ends as [`Lost`](QuorumError::Lost). To check the home, the quorum uses a spare connection
+/// from the home's pool. Sections leave one connection free for this purpose if they can. The home also counts as
+/// unreachable if its server refuses the spare connection.
 ///
 /// Give a quorum its own pools. While other code is using every connection of the home's pool, the quorum can't check
 /// the home, and assumes that it is healthy.
@@ -236,9 +239,9 @@ type Turn = line::Turn<LockName, Infallible>;
 /// thread finds that it responds again. At the end of a section, the quorum waits only 20 ms for nodes whose
 /// confirmation it does not need.
 ///
-/// Whatever the servers do, a section on three nodes either begins or returns an error within its timeout plus ten
-/// times `answer_within`. Ending the section takes at most three times `answer_within`. The closure's own statements
-/// have no time limit.
+/// With three nodes, the wait for a section to begin lasts at most the lock's timeout plus ten times `answer_within`,
+/// whatever the servers do. By then, the section has either begun or returned an error. Ending the section takes at
+/// most three times `answer_within`. The closure's own statements have no time limit.
 ///
 /// # What `Ok` means
 ///
@@ -247,19 +250,19 @@ type Turn = line::Turn<LockName, Infallible>;
 ///
 /// # What it does not promise
 ///
-/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap a section that ends as `Ok`**, because it keeps
-///   running until it notices the loss. To protect your data, write through the connection that the closure receives,
-///   or use a [fencing token](crate::docs::fencing) from a single table that all nodes share. If all closures run on
-///   the same [`required_home`](QuorumBuilder::required_home), the lock on that node excludes them just as a
-///   single-server lock does.
+/// * **A section that ends as [`Lost`](QuorumError::Lost) may overlap a section that ends as `Ok`**, because the
+///   section that lost the lock keeps running until it notices the loss. To protect your data, write through the
+///   connection that the closure receives, or use a [fencing token](crate::docs::fencing) from a single table that all
+///   nodes share. If all closures run on the same [`required_home`](QuorumBuilder::required_home), the lock on that
+///   node keeps them from overlapping, just as a single-server lock does.
 /// * **All programs must use the same nodes.** They must give the same names to the same servers, and connect to each
 ///   server directly. A virtual IP address, a DNS name or a proxy that points to another server after a failover is
 ///   **not safe**. This crate stops using a node whose pool connects to a different server than before, but it can only
 ///   notice such a change within one process. To replace a node, see [the guide](crate::docs::quorum).
-/// * Code that acquires the same lock without the quorum, such as [`NamedLock::run`] on one of the servers, is excluded
-///   on that server only.
-/// * If the holder's host vanishes, a server may keep its lock until the idle limit has passed. If that server is the
-///   first node, where all clients queue, the other clients must wait that long.
+/// * Other code may acquire the same lock directly on one of the servers, for example with [`NamedLock::run`]. That
+///   code and the quorum exclude each other only on that server.
+/// * If a client's machine vanishes while it holds the lock, a server may keep the lock held until the idle limit has
+///   passed. If that server is the first node, where all clients queue, the other clients must wait that long.
 /// * If the closure leaves its connection unused for the idle limit, the session on the home loses the lock. Wrap long
 ///   computations in [`keep_alive_while`](crate::NamedLockExt::keep_alive_while).
 /// * The API is blocking, and each section uses one thread per node. In an async service, call it inside
@@ -321,8 +324,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns the error of `work` if it fails. If the lock also reports an error, that error is only logged at `warn`.
-    /// In all other cases, a failure is a [`QuorumError`], converted with `E::from`.
+    /// If `work` fails, this method returns its error. If the release then fails too, the release's error is only
+    /// logged at `warn`. Any other failure is returned as a [`QuorumError`], converted with `E::from`.
     pub fn run<T, E, F>(&self, lock: &NamedLock, work: F) -> Result<T, E>
     where
         E: From<QuorumError>,
@@ -380,7 +383,7 @@ where
         let idle_limit = lock.idle_limit.unwrap_or(Self::DEFAULT_IDLE_LIMIT);
         let idle_limit = IdleLimit::new(idle_limit).map_err(NamedLockError::from)?;
         // Each worker thread applies `idle_limit` as soon as it connects, so that the limit covers all statements on
-        // the connection. Clear the lock's own setting, which would take effect only while the lock is held.
+        // the connection. Clear `lock.idle_limit`, because that setting would take effect only while the lock is held.
         let mut lock = lock.clone();
         lock.idle_limit = None;
         let admission = self.admit(name, deadline)?;
@@ -440,7 +443,8 @@ where
     PooledConnection<M>: AnyConnection,
 {
     /// The lock was not free in time. `attempt` keeps its connections, so that the nodes can be queried for the lock's
-    /// holder. `attempt` is `None` if the time ran out behind another thread of this process.
+    /// holder. `attempt` is `None` if the time ran out while this thread was still queued behind another thread of this
+    /// process.
     TimedOut {
         attempt: Option<Box<Attempt<M>>>,
         deadline: Deadline,

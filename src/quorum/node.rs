@@ -34,11 +34,11 @@ use crate::{
     section::{log_line::TARGET, queries::ping},
 };
 
-/// The number of detached worker threads at which new attempts stop using a node. This limits how many threads can pile
+/// New attempts stop using a node once it has this many detached worker threads. This limits how many threads can pile
 /// up on a server that hangs.
 const MAX_DETACHED_WORKERS: usize = 32;
-/// If a probe has had no response for this many times `answer_within`, another probe may start on a different
-/// connection.
+/// A probe's time limit, as a multiple of `answer_within`. If a probe gets no response within that time, another probe
+/// may start on a different connection.
 const PROBE_TIMEOUT_FACTOR: u32 = 3;
 
 /// Returns the state that is reported for a node whose pool had no free connection.
@@ -52,7 +52,7 @@ pub(super) struct Node<M: ManageConnection> {
     pub(super) answer_within: Duration,
     /// The identity of the server that the pool connected to first. Connections to any other server are rejected.
     server_id: OnceLock<ServerId>,
-    /// Whether the server has no `innodb_read_only` variable, so that `server_info` must use its slower query.
+    /// Whether the server lacks the `innodb_read_only` variable. If so, `server_info` must use its slower query.
     lacks_innodb: AtomicBool,
     health: Mutex<Health>,
 }
@@ -61,14 +61,15 @@ pub(super) struct Node<M: ManageConnection> {
 struct Health {
     /// The reason why the node is marked as down, or `None` if it is up. A probe clears this when the server responds.
     down: Option<NodeState>,
-    /// Whether a call of `query_with_timeout`, for any section, has timed out, and the server has not responded since.
+    /// Set when any section's call of `query_with_timeout` times out. Cleared when the server responds again.
     is_unresponsive: bool,
     /// The number of worker threads that may be blocked on this server while no attempt is waiting for them.
     detached_workers: usize,
     /// The number of probe threads that have not exited yet.
     running_probes: u32,
-    /// When the newest probe started, or when its last ping failed. The value is `None` once that probe has exited.
-    /// Each probe compares this value with its own `started_at` to find out whether a newer probe has replaced it.
+    /// The time at which the newest probe started. Each failed ping of that probe resets it to the current time. The
+    /// value is `None` once that probe has exited. Each probe compares this value with its own `started_at` to find
+    /// out whether a newer probe has replaced it.
     probe_started_at: Option<Instant>,
 }
 
@@ -120,8 +121,8 @@ where
         ready(query_with_retry::<Blocking, _, _>(conn, &ReadServerInfo::<false>))
     }
 
-    /// Returns the identity of the server that the pool connected to first, if it differs from `server_id`. The first
-    /// call stores `server_id` for these comparisons.
+    /// Detects that the pool now connects to a different server. The first call stores `server_id`. If a later call
+    /// passes a different ID, it returns the stored ID.
     pub(super) fn previous_server(&self, server_id: &ServerId) -> Option<&ServerId> {
         Some(self.server_id.get_or_init(|| server_id.clone())).filter(|known| *known != server_id)
     }
@@ -133,7 +134,8 @@ where
         state.idle_connections == 0 && state.connections >= self.pool.max_size()
     }
 
-    /// Returns whether the pool is exhausted, and there is no sign that its connections are hanging on the server.
+    /// Returns `true` if the pool is exhausted but there is no sign that its connections are blocked on an unresponsive
+    /// server.
     pub(super) fn is_only_busy(&self) -> bool {
         let (is_pool_exhausted, health) = (self.is_pool_exhausted(), self.lock());
         let has_hung_threads = health.down.is_some() && health.detached_workers > 0;
@@ -189,11 +191,11 @@ where
         self.start_probe();
     }
 
-    /// Returns whether the server seems to respond on other connections. Also starts a probe, whose result the next
-    /// call uses.
+    /// Returns whether the server seems to respond on other connections. Also starts a probe, so that the next call can
+    /// use that probe's result.
     ///
-    /// An attempt whose own connection is waiting for a lock calls this once every `answer_within`. The result is
-    /// `false` if the node is down, or if the newest probe has gone that long without a response.
+    /// While an attempt waits for the lock on this node, it calls this method once every `answer_within`. The result is
+    /// `false` if the node is down, or if the newest probe has had no response for `answer_within`.
     pub(super) fn seems_alive(self: &Arc<Self>) -> bool {
         let probe_started_at = self.lock().probe_started_at;
         self.start_probe();
@@ -201,7 +203,7 @@ where
     }
 
     /// Starts a thread that pings the server. Does nothing if the newest probe is still running and does not seem to
-    /// hang, or if there are already as many probes as the pool can have connections.
+    /// hang, or if the number of running probes has reached the pool's maximum size.
     fn start_probe(self: &Arc<Self>) {
         let mut health = self.lock();
         let has_recent_probe =
@@ -223,8 +225,8 @@ where
     /// Pings the server on a connection from the pool, and returns whether it responded. Returns `None` if all
     /// connections are in use, so that no ping could be sent.
     fn ping_server(&self) -> Option<bool> {
-        // `seems_alive` treats a probe that takes `answer_within` as a sign of a dead server. Stop waiting for a
-        // connection a little earlier, so that a full pool is not mistaken for a dead server.
+        // If a probe takes as long as `answer_within`, `seems_alive` concludes that the server is dead. Stop waiting
+        // for a connection a little earlier, so that a full pool is not mistaken for a dead server.
         match self.pool.get_timeout(self.answer_within * 9 / 10) {
             Ok(conn) => Some(query_or_discard(conn, |conn| ready(ping::<Blocking, _>(conn)).ok()).is_some()),
             Err(_) if self.is_pool_exhausted() => None,
@@ -237,8 +239,8 @@ where
     }
 }
 
-/// Runs `query`, and makes the pool close the connection if that returns `None`. The connection may be dead, and a pool
-/// that does not test its checkouts would otherwise hand it out again and again.
+/// Runs `query` on `conn`. If `query` returns `None`, the connection may be dead, so this makes the pool close it.
+/// Otherwise, a pool that does not test connections at checkout would hand it out again and again.
 fn query_or_discard<C: AnyConnection, T>(mut conn: C, query: impl FnOnce(&mut C) -> Option<T>) -> Option<T> {
     let response = query(&mut conn);
     if response.is_none() {
@@ -269,7 +271,7 @@ where
             let responds = node.ping_server();
             let mut health = node.lock();
             health.is_unresponsive &= responds != Some(true);
-            // Discard this result if a newer probe has started.
+            // A successful ping marks the node as up, unless a newer probe has started in the meantime.
             if responds == Some(true) && health.probe_started_at == Some(self.started_at) {
                 let was_down = health.down.take().is_some();
                 drop(health);

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::{error::NodeState, sql::ServerInfo};
 
-/// How long a cached [`ServerInfo`] counts as fresh, and can be used to choose the home node without another query.
+/// How long a cached [`ServerInfo`] counts as fresh. During that time, it can be used to choose the home node without
+/// another query.
 const SERVER_INFO_TTL: Duration = Duration::from_secs(1);
 
 /// One node's cached server info and its latest state, within one attempt.

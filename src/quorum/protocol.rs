@@ -29,7 +29,7 @@ impl Rules {
         Self { nodes, majority: nodes / 2 + 1, required }
     }
 
-    /// Returns whether `held` is a majority that includes the required node, if there is one.
+    /// Returns whether `held` is a majority. If a node is required, `held` must also include that node.
     pub fn is_enough(self, held: NodeSet) -> bool {
         held.len() >= self.majority && self.required.is_none_or(|node| held.contains(node))
     }
@@ -105,24 +105,25 @@ enum Phase {
     WaitingOnFirst,
     /// Trying to acquire the lock on all other nodes, without waiting.
     TryingOthers,
-    /// Releasing the nodes above the lowest busy node, because too few nodes granted the lock. The client can then wait
-    /// for the busy node without risking a deadlock.
+    /// Too few nodes granted the lock, so the client will wait for the lowest busy node. It is first releasing the lock
+    /// on all higher nodes, so that the wait can't cause a deadlock.
     BackingOff,
     /// Waiting for the lock on one node at a time, in ascending order, until enough nodes hold it.
     WaitingInOrder,
     /// Trying to acquire the lock on the remaining nodes without waiting, after a majority has been reached.
     TryingRemaining,
-    /// Releasing the lock on all nodes because the attempt has failed. The given step follows the release.
+    /// Releasing the lock on all nodes because the attempt has failed. After the release, the protocol returns the
+    /// `Step` in this variant.
     Aborting(Step),
     /// The section is running.
     Working,
-    /// Releasing the node on which the closure left a transaction open. This comes first, because the transaction must
-    /// be rolled back before another client can acquire the lock.
+    /// Releasing the lock on the node where the closure left a transaction open. This comes first, because the
+    /// transaction must be rolled back before another client can acquire the lock.
     RollingBack,
     /// Releasing the lock on all nodes except the lowest node that holds it.
     ReleasingOthers,
-    /// Releasing the lowest node, on which other clients queue. This comes last, so that the next client finds the
-    /// other nodes free.
+    /// Releasing the lock on the lowest node, where other clients queue. This comes last, so that the next client finds
+    /// the other nodes free.
     ReleasingFirst,
     /// The attempt has not started yet, or is over.
     Idle,
@@ -154,8 +155,9 @@ impl Protocol {
     /// Moves a release forward without waiting for slow nodes, if their confirmations are not needed. Returns `None` if
     /// the caller must keep waiting.
     ///
-    /// The lowest node is released early if its confirmation would complete a majority. The release ends early once a
-    /// majority has confirmed. A skipped response still counts if it arrives before the release ends.
+    /// The lock on the lowest node is normally released last. If that node's confirmation would complete a majority, it
+    /// is released without waiting for the other nodes. Once a majority has confirmed, the whole release ends early. A
+    /// skipped response still counts if it arrives before the release ends.
     pub fn skip_unneeded_responses(&mut self) -> Option<Step> {
         match self.phase {
             Phase::ReleasingOthers if self.rules.is_enough(self.confirmed | self.first_held()) => {
@@ -247,8 +249,8 @@ impl Protocol {
         self.start_round(Phase::BackingOff, Command::Release, self.held.above(lowest_busy))
     }
 
-    /// Waits for the next node above those that already hold the lock, until enough nodes hold it. Aborts the attempt
-    /// if the nodes that are left can't complete a majority.
+    /// Waits for the lock on one node at a time, until enough nodes hold it. Each wait is on the next node above those
+    /// that already hold the lock. Aborts the attempt if the nodes that are left can't complete a majority.
     fn wait_in_order(&mut self) -> Step {
         if self.rules.is_enough(self.held) {
             return self.start_round(Phase::TryingRemaining, Command::Acquire, self.live - self.held);

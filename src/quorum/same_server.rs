@@ -36,8 +36,8 @@ where
     Some(same.map(|node| nodes[node].name.clone()))
 }
 
-/// Acquires an unused lock through `one`, and returns whether `other` sees that lock as held. This test is needed
-/// because two different servers can report the same identity.
+/// Tests whether two nodes are the same server. Acquires an unused lock on the node `one`, and returns whether the node
+/// `other` sees that lock as held. This test is needed because two different servers can report the same identity.
 fn is_same_server<M>(one: &Arc<Node<M>>, other: &Arc<Node<M>>) -> bool
 where
     M: ManageConnection,

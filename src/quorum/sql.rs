@@ -37,8 +37,8 @@ pub(crate) struct ReadServerInfo<const ASSUMES_INNODB: bool>;
 
 impl<DB: NamedLockBackend, const ASSUMES_INNODB: bool> QueryFragment<DB> for ReadServerInfo<ASSUMES_INNODB> {
     fn walk_ast<'b>(&'b self, mut out: AstPass<'_, 'b, DB>) -> QueryResult<()> {
-        // MariaDB has no `@@server_uuid`. The versioned comment hides the variable, because MariaDB skips comments for
-        // MySQL 5.7 and later (see "Comment Syntax" in its manual).
+        // MariaDB has no `@@server_uuid`. The `/*!80000 ... */` comment hides the variable from MariaDB, which ignores
+        // any versioned comment that requires MySQL 5.7 or later (see "Comment Syntax" in its manual).
         out.push_sql(
             "CAST(CONCAT(@@hostname, ':', @@port, ' ', @@datadir, ' server_id ', @@server_id \
              /*!80000 , ' ', @@server_uuid */) AS BINARY), ",

@@ -2,7 +2,7 @@
 //!
 //! A worker executes the tasks that the attempt sends to it. Between tasks, it periodically checks its session and
 //! reports the result to the `MemberTracker`. When the attempt drops the worker's handle or stops waiting for its
-//! reply, the worker releases its lock, returns its connection to the pool, and exits.
+//! reply, the worker releases its lock, puts its connection back into the pool, and exits.
 
 use std::{
     sync::{
@@ -41,8 +41,8 @@ use crate::{
     time::Timeout,
 };
 
-/// A node counts as lost after this many check intervals without a confirmation. The server frees the lock of a silent
-/// session only after the session's whole `wait_timeout`, which is three intervals.
+/// A node counts as lost after this many check intervals without a confirmation. By comparison, the server frees the
+/// lock of a silent session only after the session's whole `wait_timeout`, which is three intervals.
 const MAX_MISSED_CHECKS: u32 = 2;
 
 /// The state of the thread that does one attempt's I/O with one node.
@@ -161,9 +161,10 @@ where
 
     /// Runs the periodic check, which also keeps the worker's session from timing out.
     ///
-    /// If the session has acquired the lock, this verifies that it still holds the lock, and reports the result.
-    /// Otherwise the worker tries to acquire the lock if the section is running, and only pings its connection at other
-    /// times. If the section has forfeited its lock, the worker releases the lock instead of checking anything.
+    /// If the session has acquired the lock, the worker verifies that the session still holds it, and reports the
+    /// result. A worker without the lock tries to acquire it while the section is running. Before and after the
+    /// section, such a worker only pings its connection. If the section has forfeited its lock, the worker releases the
+    /// lock instead of checking anything.
     fn check_session(&mut self) {
         let (members, sent_at) = (self.shared.members.clone(), Instant::now());
         match self.state {
@@ -192,9 +193,9 @@ where
         self.last_reachable = sent_at;
     }
 
-    /// Forfeits the lock on all nodes if this node, whose connection the closure is using, has been unreachable for the
-    /// idle limit. The closure is probably blocked on that connection, and would otherwise keep every other client
-    /// waiting for the remaining nodes.
+    /// Forfeits the lock on all nodes if this node has been unreachable for the idle limit. The closure is using this
+    /// node's connection, and is probably blocked on it. If we kept the lock on the remaining nodes, every other client
+    /// would have to keep waiting.
     fn forfeit_if_unreachable(&self) {
         if self.last_reachable.elapsed().as_secs() >= self.shared.idle_limit.seconds() {
             self.shared
@@ -236,7 +237,8 @@ where
                 Ok(holds) => (guard.connection_id(), holds),
                 Err(error) => return Some(Err(failure_reason(&error))),
             },
-            // The closure is using our connection, so query the lock's holder on another connection from the pool.
+            // The closure is using our connection, so use another connection from the pool to find out which session
+            // holds the lock.
             ConnectionState::Lent(session, _) => {
                 let (session, incarnation, shared) = (*session, self.incarnation.clone()?, self.shared.clone());
                 let query = move |conn: &mut _| {
@@ -282,7 +284,8 @@ where
         let server_info = match self.node.server_info(&mut conn) {
             Ok(server_info) => server_info,
             Err(error) => {
-                // The connection may be dead, and a pool that does not test its checkouts would hand it out again.
+                // Discard the connection, because it may be dead. A pool that does not test connections at checkout
+                // would hand it out again.
                 self.discard(conn);
                 return failed(error);
             }
@@ -399,8 +402,8 @@ where
     M: ManageConnection,
     PooledConnection<M>: AnyConnection,
 {
-    /// Releases the lock if the worker has its guard, and returns the connection to the pool. A failed release is
-    /// logged, and the session is killed.
+    /// Releases the lock if the worker has its guard, and puts the connection back into the pool. If the release fails,
+    /// this logs the error and kills the session.
     fn release_and_check_in(&mut self) {
         match std::mem::replace(&mut self.state, ConnectionState::NoConnection) {
             ConnectionState::Connected(conn) => self.check_in(conn),
@@ -432,8 +435,8 @@ where
         kill_silently(&mut conn);
     }
 
-    /// Returns the connection to its pool with its original timeouts. If the connection is marked as broken, its
-    /// session is killed instead.
+    /// Restores the connection's original timeouts, and puts the connection back into its pool. If the connection is
+    /// marked as broken, its session is killed instead.
     fn check_in(&mut self, mut conn: PooledConnection<M>) {
         if status::depth(&mut conn).is_err() {
             self.discard(conn);

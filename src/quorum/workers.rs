@@ -106,8 +106,8 @@ where
         }
     }
 
-    /// Returns a lent connection to the node's worker. If the worker has exited, this kills the connection's session
-    /// instead. The kill runs on a new thread, because it may block for a long time.
+    /// Gives a connection back to the worker that lent it. If the worker has exited, this kills the connection's
+    /// session instead. The kill runs on a new thread, because it may block for a long time.
     pub(super) fn give_back(&self, node: usize, guard: Box<NodeGuard<M>>) {
         let task = Task::TakeBack(guard);
         let unsent = match &self.entries[node].worker {
@@ -159,8 +159,8 @@ where
         self.awaited.remove(node);
         let entry = &mut self.entries[node];
         let mailbox = entry.worker.as_ref()?.mailbox();
-        // Increment the count before detaching the worker. A detached worker may exit and decrement the count
-        // immediately, which would otherwise underflow.
+        // Increment the node's count of detached workers first. Once detached, the worker may exit at once and
+        // decrement the count, so the count could underflow if we incremented it afterwards.
         entry.node.increment_detached();
         let late = self.shared.mailboxes.stop_waiting(mailbox);
         if !matches!(late, LateReply::Detached) {

@@ -22,8 +22,9 @@ use crate::{
 /// Failures are not reported, because if the connection is gone, its session has ended or soon will.
 pub(crate) async fn kill_own<D: Driver<C>, C>(conn: &mut C) {
     D::mark_broken(conn);
-    // `KILL QUERY` may interrupt our `KILL`. We can't detect that, because the statement also returns an error when it
-    // succeeds, so we repeat it. Once the connection is gone, the remaining attempts send nothing.
+    // `KILL QUERY` may interrupt our `KILL`. We can't detect the interruption, because a session that successfully
+    // kills itself gets an error too. We therefore send the `KILL` several times. Once the connection is gone, the
+    // remaining attempts send nothing.
     let mut pauses = pauses();
     while D::kill_own(conn).await {
         let Some(pause) = pauses.next() else {

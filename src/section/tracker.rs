@@ -34,11 +34,11 @@ pub(crate) struct LockTracker {
     pub(super) session: ConnectionId,
     /// The number of locks that are held. These are the first `held` entries of `names`.
     pub(super) held: usize,
-    /// Whether the session may also hold `names[held]`, because the request for that lock is still in flight or got no
-    /// clear response.
+    /// Whether the session may also hold `names[held]`. That is possible if the request for that lock is still in
+    /// flight or got no clear response.
     pub(super) in_doubt: bool,
-    /// Whether the server confirmed, right before the current request, that the session did not hold the requested
-    /// lock. If so, a lock that is in doubt can't belong to an outer section.
+    /// Set if a check right before the current request showed that the session did not hold the requested lock. In
+    /// that case, a lock that is in doubt can't belong to an outer section.
     pub(super) was_not_held: bool,
     /// The slots to choose from, while the section is still acquiring permits. During that time, any of these slots
     /// may be in doubt.
@@ -51,7 +51,7 @@ pub(crate) struct LockTracker {
     pub(super) timeouts: Option<Timeouts>,
     /// The session's `wait_timeout` under an idle limit.
     pub(crate) idle_limit: Option<Duration>,
-    /// Whether the session was told to kill itself, and the connection was marked as broken.
+    /// Whether the session was told to kill itself. If so, the connection was also marked as broken.
     pub(super) killed: bool,
     /// Whether the release also rolls back a transaction that raw SQL has begun.
     pub(super) rolls_back_raw: bool,

@@ -136,7 +136,8 @@ impl<DB: NamedLockBackend> QueryFragment<DB> for Kill {
 no_static_query_id!(KillOwn, ExpireOwn, Kill);
 
 /// The statements to send as text before and after the `KILL` of another session, so that a Galera node without a
-/// majority accepts the `KILL`. Servers without Galera don't know this variable.
+/// majority accepts the `KILL`. The statements set `wsrep_dirty_reads`, a variable that servers without Galera don't
+/// have.
 pub(crate) const ALLOW_KILL_WITHOUT_MAJORITY: [&str; 2] =
     ["SET SESSION wsrep_dirty_reads = ON", "SET SESSION wsrep_dirty_reads = DEFAULT"];
 

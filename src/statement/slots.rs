@@ -175,7 +175,7 @@ pub(crate) struct TakeSlot<'a> {
     pub(crate) candidates: &'a [usize],
     /// The length of the pause, in seconds.
     pub(crate) pause: f64,
-    /// Whether the section needs only one more slot, so that the turnstile is released when a slot is acquired.
+    /// Whether the section needs only one more slot. If so, the turnstile is released when a slot is acquired.
     pub(crate) is_last: bool,
 }
 

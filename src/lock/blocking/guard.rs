@@ -32,7 +32,7 @@ use crate::{
 ///
 /// Dropping the guard releases the lock in the same way as [`release`](Self::release), even during a panic. `drop`
 /// can't return an error, so errors are logged at level `warn`, with the lock's name and the connection's id. After the
-/// release, the connection is dropped, which returns it to its pool.
+/// release, the connection is dropped, which puts it back into its pool.
 ///
 /// # What it does not promise
 ///

@@ -14,7 +14,8 @@ use super::{
     sql::facts::{Facts, OutdatedTable, Variables},
 };
 
-/// How long we assume that a section may work without using its connection. A shorter idle timeout causes a warning.
+/// We assume that a section may leave its connection unused for this long. The diagnosis warns about any idle timeout
+/// that is shorter.
 const LONG_SECTION: Duration = Duration::from_secs(3600);
 
 pub(crate) fn report(facts: Facts) -> ServerReport {

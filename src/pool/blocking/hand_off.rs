@@ -45,7 +45,7 @@ where
     /// The turns for the remaining locks, if the section has several.
     pub(super) other_turns: Vec<Turn<M>>,
     pub(super) count: HandOffCount,
-    /// Tracks which hand-offs of this lock are still unproven. Used only with group confirmation.
+    /// Tracks which hand-offs of this lock are still unconfirmed. Used only with group confirmation.
     pub(super) confirmations: Option<PendingConfirmations>,
     /// Whether this kind of section can hand off its lock. See `HandOffs::applies_to`.
     pub(super) supports_hand_off: bool,
@@ -118,7 +118,7 @@ where
         self.supports_hand_off && hand_offs.allows_another(self.count) && can_pass() && self.active.has_no_transaction()
     }
 
-    /// Joins the group of unproven hand-offs, if this section may hand off its lock without a confirmation.
+    /// Joins the group of unconfirmed hand-offs, if this section may hand off its lock without a confirmation.
     ///
     /// A thread that also has the turn for another lock never joins, because it could deadlock. The next section might
     /// wait for that other lock, while this thread waits for the next section to deliver the proof.
@@ -132,8 +132,8 @@ where
 
     /// Queries the server, and returns whether the session still holds the lock.
     ///
-    /// With group confirmation (`is_grouped`), the first confirmation starts a group, and each later confirmation
-    /// proves all hand-offs that have joined the group so far.
+    /// With group confirmation (`is_grouped`), the first confirmation starts a group. Each later confirmation proves
+    /// that the lock was held throughout every section that has joined the group so far.
     fn confirm_held(&mut self, is_grouped: bool) -> bool {
         match &self.confirmations {
             None if is_grouped => {
@@ -157,7 +157,8 @@ where
         confirmations.iter().for_each(PendingConfirmations::announce_release);
         let (conn, section) = active.finish(value);
         confirmations.into_iter().for_each(|confirmations| confirmations.end(was_held(section.error.as_ref())));
-        // Return the connection to the pool before ending the turn, because the next thread may need this connection.
+        // Put the connection back into the pool before ending the turn, because the next thread may need this
+        // connection.
         drop(conn);
         drop((turn, other_turns));
         section

@@ -374,7 +374,7 @@ impl<M: ManageConnection> NamedLockPoolBuilder<M> {
     /// `Ok` still means that the section held the lock until its end. Group confirmation is off by default, because it
     /// has these drawbacks:
     ///
-    /// * **If the session is lost, several sections fail.** Every section whose hand-off was not yet proven returns
+    /// * **If the session is lost, several sections fail.** Every section whose hand-off was not yet confirmed returns
     ///   [`Lost`](crate::NamedLockError::Lost). That can affect up to eight sections instead of one.
     /// * A closure may start on a session that has already lost the lock. Its section returns
     ///   [`Lost`](crate::NamedLockError::Lost), but only after the closure has run.

@@ -86,7 +86,7 @@ impl<P: ConnectionPool<DB>, DB: NamedLockBackend> Shared<P, DB> {
         }
     }
 
-    /// Returns whether a cancelled caller's wait on the server should continue, which it should if another caller is
+    /// Returns whether a cancelled caller's wait on the server should continue. The wait continues if another caller is
     /// queued.
     ///
     /// The wait is also kept for a future caller if the pool has reached the limit of `ClosingSessions`, because

@@ -96,7 +96,7 @@ impl Watchdog<'_> {
         }
     }
 
-    /// Returns whether the lock is free and our session is not waiting for it on the server. This can happen after a
+    /// Returns `true` if the lock is free and our session is not waiting for it on the server. This can happen after a
     /// failover, for example, when new connections reach a different server than the waiting connection did.
     async fn is_waiter_gone(&self) -> Result<bool, ConnectError> {
         let mut conn = self.address.connect_unless_denied().await?;
