@@ -178,8 +178,8 @@ impl Fixture {
         wait_until("the session to be gone", || number(&mut *self.control(), &query) == Some(0));
     }
 
-    /// Blocks until session `id` is waiting for the lock. If the lock has a turnstile, the session must be the first
-    /// waiter.
+    /// Blocks until session `id` is waiting for the lock. For a permit or a shared lock, blocks until the session is
+    /// the first waiter, which holds the turnstile.
     pub fn until_waiting(&self, id: u64) {
         wait_until("the session to be first in line", || self.is_waiting(id));
     }

@@ -148,7 +148,8 @@ fn network_partition(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// The connection is replaced, because r2d2 discards a connection that is returned during a panic.
+/// The connection is replaced, because Diesel's r2d2 manager treats any connection that is returned during a panic as
+/// broken.
 fn dropped_by_a_panic(fixture: &Fixture) {
     let pool = fixture.pool();
     let (conn, _) = fixture.checkout(&pool);
@@ -169,8 +170,8 @@ pub fn main(arguments: &[String]) {
     let watched = guard.keep_alive(PING_INTERVAL).unwrap_or_else(|failed| panic!("{failed}"));
     child::say("holding");
     let _ = std::io::stdin().read(&mut [0]);
-    // This process has been suspended for too long. The guard must infer the loss from the elapsed time, without a
-    // ping.
+    // The test has suspended this process until its idle limit expired. The guard must now infer the loss from the
+    // elapsed time, without waiting for a ping.
     child::say(watched.is_lost());
     child::say(watched.into_guard().release().err().is_some_and(|failed| Outcome::of(&failed.error) == Lost));
 }

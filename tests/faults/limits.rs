@@ -60,8 +60,8 @@ fn wait_timeout_passes(fixture: &Fixture) {
     fixture.check_lock_and_pool(conn, &pool);
 }
 
-/// The limit applies to every statement of the session. It is 5 seconds so that only the wait for the lock exceeds it,
-/// even on a busy machine.
+/// Sets a time limit for every statement of the session. The limit is as long as 5 seconds so that only the wait for
+/// the lock exceeds it, even on a busy machine.
 fn statement_time_limit(fixture: &Fixture) {
     let (pool, rival) = (fixture.pool(), fixture.rival());
     let (mut conn, _) = fixture.checkout(&pool);

@@ -56,7 +56,8 @@ pub fn scenarios() -> Vec<Scenario> {
             .pool(&[Replaced]),
         scenario("async_network_partition_at_the_release_then_resumed", network_partition_then_resumed, &[Ok])
             .pool(&[Kept]),
-        // The section waits 10 s for the response to its release, and then 1 s for its session to be killed.
+        // The section waits at most 10 s for the response to its release, and then at most 1 s for its session to be
+        // killed.
         scenario("async_network_partition_at_the_release_for_ever", network_partition_for_ever, &[Lost])
             .free_within(SOON)
             .since("the close")

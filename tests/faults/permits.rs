@@ -252,8 +252,8 @@ impl<'scope> NextWaiter<'scope> {
     }
 }
 
-/// Blocks until `waiter` is waiting for the holder. A waiter for a permit then holds the turnstile and polls, whereas a
-/// reader waits for the turnstile.
+/// Blocks until `waiter` is queued behind the section that holds the lock. A waiter for a permit then holds the
+/// turnstile and polls. A reader instead waits for the turnstile, which the exclusive section holds.
 fn until_in_line(fixture: &Fixture, waiter: &NextWaiter<'_>) {
     match fixture.kind {
         Permit => fixture.until_waiting(waiter.id),

@@ -35,7 +35,8 @@ pub struct Expected {
     pub free_within: Duration,
     /// The event from which `free_within` is measured, as text for the report.
     pub since: &'static str,
-    /// Which connections the pool may return after the fault. Empty if the scenario has no pool.
+    /// Whether the pool may keep its connection after the fault, replace it, or do either. Empty if the scenario has
+    /// no pool.
     pub pool: &'static [PoolConnection],
     pub server: ServerImpact,
 }

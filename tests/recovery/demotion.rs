@@ -182,7 +182,7 @@ async fn a_pool_whose_checkout_test_writes_moves_its_sections_to_the_new_primary
     locks.with_named_lock("stock", SOON, async |conn| conn.batch_execute(WRITE).await).await.unwrap();
 }
 
-/// After a failover, Aurora's former writer restarts with `innodb_read_only` on and `read_only` off.
+/// Simulates an Aurora failover, after which the former writer restarts with `innodb_read_only` on and `read_only` off.
 #[test]
 fn a_former_leader_is_not_reelected_after_a_restart_with_innodb_read_only() {
     let mut server = start(&[]);

@@ -38,7 +38,7 @@ async fn assert_broken_within(seconds: u32, call: impl AsyncFn(&mut AsyncDbConne
 }
 
 #[tokio::test]
-async fn an_async_call_without_a_response_returns_broken_eleven_seconds_after_its_timeout() {
+async fn an_async_call_without_a_response_returns_broken_within_its_timeout_plus_eleven_seconds() {
     let lock = NamedLock::new(fresh("unanswered")).unwrap().timeout(2 * SECOND);
     let permit = nonblocking::permits::Permits::new(fresh("unanswered"), 2).unwrap().permit();
     let several = NamedLock::all_of([fresh("a"), fresh("b")]).unwrap();

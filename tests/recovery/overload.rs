@@ -85,7 +85,7 @@ fn errors_quote_only_the_start_of_a_long_input() {
     }
 }
 
-/// `docs/permits.md` recommends switching to a new name in order to raise the number of permits.
+/// `docs/permits.md` recommends switching to a new name when a rolling deployment changes the number of permits.
 #[test]
 fn more_permits_under_a_new_name_are_not_blocked_by_an_old_waiter() {
     let name = fresh("rollout");

@@ -48,8 +48,9 @@ fn a_lock_is_free_in_time_if_later_callers_fill_the_pool_of_its_frozen_home() {
     freeze_home::<1, 9>();
 }
 
-/// Suspends the server whose connections `RUNNING` closures use, and then starts `LATER` more callers. Asserts that
-/// another client gets the closures' locks in time, and that their sections return `Lost`.
+/// Starts `RUNNING` sections, and suspends their home node, which is the server that their closures are connected to.
+/// Then starts `LATER` more callers. Asserts that another client gets the running sections' locks in time, and that
+/// those sections return `Lost`.
 fn freeze_home<const RUNNING: usize, const LATER: usize>() {
     let (servers, names) = (side_by_side(|_| start(&[])), [(); RUNNING].map(|()| fresh("frozen")));
     let (quorum, elsewhere) = (quorum_of(&pools(&servers)), quorum_of(&pools(&servers)));

@@ -1,4 +1,4 @@
-//! Tests that an async lock holder survives a network stall that is shorter than its idle limit.
+//! Tests that an async lock holder survives a short network stall, and times out after two thirds of its idle limit.
 
 use std::{sync::Arc, time::Duration};
 

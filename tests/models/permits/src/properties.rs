@@ -21,8 +21,9 @@ pub const EVERYBODY_GETS_A_TURN: &str = "every client gets its turn";
 impl Scenario {
     /// Returns the properties that must hold in every run.
     ///
-    /// Stateright evaluates an `eventually` property only at the final states of runs. That is enough here, because
-    /// both such properties stay true once they are true, and only an `endless` scenario has infinite runs.
+    /// Stateright detects a violation of an `eventually` property only in the final state of a run. That is enough
+    /// here, because both such properties stay true once they are true, and only an `endless` scenario has infinite
+    /// runs.
     pub fn claims(&self) -> Vec<Property<Self>> {
         let mut claims = vec![
             Property::always(LIVE_SECTION_HOLDS, |scenario: &Self, state| {

@@ -63,7 +63,8 @@ fn a_thread_knows_whether_it_has_another_turn() {
     assert_eq!(outcomes, BTreeSet::from([(true, [false, false], true)]));
 }
 
-/// A detached turn may have moved to another thread, so the queue must not treat the original thread as its owner.
+/// After `Turn::detach`, a turn may move to another thread, so the queue must not treat the original thread as its
+/// owner.
 #[test]
 fn a_thread_that_detached_its_turn_may_wait_for_the_same_key() {
     let outcomes = explore(|harness| {

@@ -36,7 +36,7 @@ fn a_hand_off_returns_to_the_owner_if_the_only_waiter_timed_out() {
         ((false, false), Turn),
         ((false, false), TimedOut),
         ((false, true), TurnWithHandOff), // The waiter arrived between `can_pass` and `pass`.
-        ((true, true), TurnWithHandOff),  // The waiter may have been just about to time out.
+        ((true, true), TurnWithHandOff),  // The hand-off may have arrived just as the wait timed out.
         ((true, false), TimedOut),        // The waiter left between `can_pass` and `pass`.
     ];
     assert_eq!(outcomes, BTreeSet::from(expected));

@@ -3,8 +3,8 @@
 //! Each test runs once for every order in which its threads can lock the queue's mutex, time out and be woken. Loom
 //! panics if all threads are blocked, which reveals a lost wake-up.
 //!
-//! Runs are limited to three preemptions, because fewer would not reach all outcomes. Set `LOOM_MAX_PREEMPTIONS` to
-//! change the limit.
+//! Loom explores only runs with at most three preemptions. With a lower limit, some outcomes are never reached. Set
+//! `LOOM_MAX_PREEMPTIONS` to change the limit.
 
 #[path = "../../../../src/queue/group.rs"]
 mod group;

@@ -252,8 +252,9 @@ impl Scenario {
     }
 }
 
-/// Returns whether the client could notice a failure of the node now. That takes a pending command, or the periodic
-/// pings on a held node or during a section.
+/// Returns whether the client could notice a failure of the node now. The client notices it through a pending command,
+/// or through its periodic pings. It pings the nodes that it holds and, during a section, every node on which it has a
+/// session.
 fn may_fail_node(client: &Process, node: usize) -> bool {
     let link = client.links[node];
     match link.command {

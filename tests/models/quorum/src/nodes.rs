@@ -28,7 +28,7 @@ fn replacing_one_of_three_nodes_in_one_step_is_unsafe() {
 }
 
 #[test]
-fn adding_two_nodes_in_one_step_is_unsafe() {
+fn growing_from_three_nodes_to_five_in_one_step_is_unsafe() {
     refute(NO_OVERLAP, Scenario { faults: 1, ..change(&[0, 1, 2], &[0, 1, 2, 3, 4]) });
 }
 

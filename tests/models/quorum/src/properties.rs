@@ -27,8 +27,9 @@ pub const ALL_CONFIRMED: &str = "without a fault, all nodes are confirmed";
 impl Scenario {
     /// Returns the properties that must hold in every run.
     ///
-    /// Stateright evaluates an `eventually` property only at the final states of runs. That is enough here, because
-    /// both such properties stay true once they are true, and an infinite run ends up doing nothing but pings.
+    /// Stateright detects a violation of an `eventually` property only in the final state of a run. That is enough
+    /// here, because both such properties stay true once they are true, and an infinite run ends up doing nothing
+    /// but pings.
     pub fn claims(&self) -> Vec<Claim> {
         let mut claims = vec![
             Claim::always(NO_OVERLAP, |_, state| {

@@ -24,7 +24,7 @@ pub struct Scenario {
     pub joins: u8,
     /// Whether a wait for the lock may time out, which can then happen at any moment.
     pub deadlines: bool,
-    /// Whether a releasing client may stop waiting for responses that it doesn't need.
+    /// Whether a releasing client may, at any moment, stop waiting for responses that it doesn't need.
     pub skip_responses: bool,
     /// Whether a closure may leave a transaction open, which is rolled back before the first member is released.
     pub roll_back: bool,
