@@ -320,8 +320,8 @@ async fn still_holds_fails_after_the_closure_has_dropped_a_statement() {
     assert_free_soon(&name);
 }
 
-/// The transaction would otherwise mistake the unread response to `still_holds` for the response to its own first
-/// statement.
+/// A dropped `still_holds` leaves its response unread. A transaction would mistake that response for the response to
+/// its own first statement.
 #[tokio::test]
 async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
     let (lock, mut was_dropped) = (NamedLock::new(fresh("asked")).unwrap(), false);
@@ -334,7 +334,8 @@ async fn a_guard_refuses_a_transaction_after_still_holds_was_dropped() {
     }
 }
 
-/// A second transaction would become a savepoint inside the dropped one, and would be rolled back when the guard ends.
+/// A transaction stays open if its future is dropped. A second transaction would become a savepoint inside it, and
+/// would be rolled back when the guard ends.
 #[tokio::test]
 async fn a_guard_whose_transaction_was_dropped_refuses_another_one() {
     let mut guard = NamedLock::new(fresh("dropped")).unwrap().acquire(connect().await).await.unwrap();

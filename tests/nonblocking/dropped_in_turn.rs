@@ -16,8 +16,7 @@ use testkit::{
     world::{SOON, fresh, get_lock, release_lock},
 };
 
-/// Polls `future`, and drops it at its `Pending` result number `wait`, counted from 0. Returns `None` if the future was
-/// dropped.
+/// Lets `future` suspend `wait` times, and drops it if it suspends once more. Returns `None` if the future was dropped.
 async fn drop_at<T>(wait: u32, future: impl Future<Output = T>) -> Option<T> {
     let (mut future, mut waits) = (pin!(future), 0);
     poll_fn(|cx| match future.as_mut().poll(cx) {
@@ -39,8 +38,8 @@ async fn work<C: NamedLockConnection<Db>>(conn: &mut C) -> Outcome {
     Ok(begin(conn).await?)
 }
 
-/// Calls `section` with the number of each await at which to drop it, and checks that the lock is freed and the pool
-/// still works.
+/// Drops a section at each of its awaits in turn, and checks that the lock is freed and the pool still works.
+/// `section(wait)` must run one section through `drop_at(wait, ..)`.
 async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl AsyncFn(u32) -> Option<Outcome>) {
     const AWAITS: u32 = 12;
     /// A future doesn't suspend if its response has already arrived, which is common on a busy machine. The same count
@@ -55,14 +54,15 @@ async fn drop_at_each<P: ConnectionPool<Db>>(pool: &P, name: &str, section: impl
             break;
         }
         let wait = count % AWAITS;
-        // Query on two checkouts, so that the second checkout sees any state that the first one left behind.
+        // Check that the previous drop has not left the connection out of sync. The two queries select different
+        // numbers, so the check fails if the second query executes the statement that the first one prepared.
         for response in 0..2 {
             let mut conn = pool.get().await.unwrap();
             assert_eq!(number(&mut conn, &format!("SELECT {response} AS number")).await, response, "dropped at {wait}");
         }
         dropped += u32::from(section(wait).await.is_none());
-        // The pool finishes a dropped task's acquire in the background, so the lock may be held again briefly. Wait for
-        // the lock instead of asserting that it is free.
+        // The pool may finish a dropped task's acquire in the background, so the lock may be held again briefly. Wait
+        // for the lock instead of asserting that it is free.
         assert_eq!(
             (get_lock(&mut other, name, 20), release_lock(&mut other, name)),
             (Some(1), Some(1)),

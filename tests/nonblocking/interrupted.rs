@@ -240,8 +240,8 @@ async fn a_failed_rollback_to_a_savepoint_is_reported_instead_of_the_error_of_th
     assert!(matches!(reported, Err(diesel::result::Error::DatabaseError(..))), "{reported:?}");
 }
 
-/// Interrupted pings don't end the session by themselves, so the release could succeed even though the closure was told
-/// that the lock is lost.
+/// Once `is_lost()` has returned `true`, the section must return `Lost`. Interrupted pings don't end the session by
+/// themselves, so the release could otherwise still succeed.
 #[tokio::test]
 async fn a_section_is_lost_if_every_attempt_of_a_ping_is_interrupted() {
     let (interrupted, mut conn) = Interrupted::new(ATTEMPTS).await;

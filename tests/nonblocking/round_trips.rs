@@ -20,7 +20,7 @@ struct Counter {
 }
 
 /// A session's numbers of executed statements, prepared statements, closed statements and `KILL` statements, in that
-/// order.
+/// order. Each execution, prepare and close counts as one round trip.
 type Counts = [i64; 4];
 
 async fn statement_counts<C: NamedLockConnection<Db>>(conn: &mut C) -> Counts {

@@ -188,7 +188,7 @@ async fn several_locks_are_held_together() {
 }
 
 #[tokio::test]
-async fn a_section_returns_its_value_and_lost_if_the_closure_releases_the_lock_with_raw_sql() {
+async fn a_section_returns_its_value_and_a_lost_error_if_the_closure_releases_the_lock_with_raw_sql() {
     let (name, mut conn) = (fresh("by_hand"), connect().await);
     let section = NamedLock::new(&*name)
         .unwrap()
@@ -224,7 +224,7 @@ async fn an_idle_session_is_kept_alive_while_the_closure_computes() {
 }
 
 #[tokio::test]
-async fn dropping_keep_alive_while_between_two_pings_keeps_the_section_and_the_session() {
+async fn cancelling_a_computation_between_two_pings_keeps_the_lock_and_the_session() {
     let (name, mut conn) = (fresh("between_pings"), connect().await);
     let own = id(&mut conn).await;
     let section = conn.with_named_lock(&*name, SOON, async |conn| {
@@ -232,7 +232,7 @@ async fn dropping_keep_alive_while_between_two_pings_keeps_the_section_and_the_s
         {
             let computing = conn.keep_alive_while(Duration::from_millis(10), async |watch| {
                 let start = Instant::now();
-                // This future is polled right after the future that sends the pings. If the silence is shorter than the
+                // This future is polled right after the future that sends the pings. If `silent_for()` is less than the
                 // time since `start`, a ping has been answered and no other ping is in flight.
                 poll_fn(|_| -> Poll<()> {
                     let elapsed = start.elapsed();

@@ -53,8 +53,7 @@ async fn a_network_partition_counts_as_a_loss_once_the_idle_limit_may_have_expir
     let lock = NamedLock::new(&*name).unwrap().idle_limit(Duration::from_secs(5));
     let watched = lock.acquire(conn).await.unwrap().keep_alive(PING_INTERVAL).await.unwrap();
     proxy.partition();
-    // A stall of this thread can't cause a false failure, because `timeout` polls `lost()` before it checks the
-    // deadline.
+    // `timeout` polls `lost()` before it checks the deadline, so it still sees the loss if this thread wakes up late.
     let noticed = timeout(Duration::from_secs(9), watched.lost()).await;
     noticed.expect("the silence is noticed, and not only by the time limit of a response");
     drop(watched);

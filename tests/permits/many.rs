@@ -30,7 +30,7 @@ fn one_section_can_hold_all_permits() {
     assert_all_free(&name, 64);
 }
 
-/// While a section waits for its second permit, no other section may take the first one.
+/// While a section waits for its second permit, it keeps its first permit, so that no later section can take it.
 #[test]
 fn a_section_that_needs_several_permits_is_not_starved() {
     let name = fresh("not_starved");

@@ -138,7 +138,8 @@ fn try_run_returns_none_only_while_no_permit_is_free() {
     assert_eq!(permit.try_run(&mut conn, |_| Outcome::Ok(7)).unwrap(), Some(7));
 }
 
-/// MariaDB has no time limit that applies only to `SELECT`. Its `max_statement_time` interrupts every wait.
+/// This test needs MySQL, whose `max_execution_time` applies only to `SELECT`. MariaDB has no such limit, and its
+/// `max_statement_time` interrupts every wait.
 #[test]
 fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     if !is_mysql() {
@@ -146,7 +147,7 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     }
     let name = fresh("limited");
     let (holding, mut conn) = (hold(permits(&name, 1).permit()), connect());
-    // Free the permit only before the 15th poll. By then, each poll sleeps for much longer than the limit of 1 ms.
+    // Keep the permit held until the 15th poll. By then, each poll sleeps for much longer than the limit of 1 ms.
     conn.set_instrumentation(before_statement(15, "SLEEP(", move || holding.end().unwrap()));
     conn.batch_execute("SET max_execution_time = 1").unwrap();
     // The closure removes the time limit, which would otherwise also apply to the release.
@@ -154,8 +155,8 @@ fn max_execution_time_does_not_shorten_a_wait_on_mysql() {
     permits(&name, 1).permit().timeout(LONG).run(&mut conn, lift).unwrap();
 }
 
-/// If two programs configure different numbers of permits for one name, the larger number limits their holders in
-/// total.
+/// If two programs configure different numbers of permits for one name, as many sections can run at once as the
+/// larger number allows.
 #[test]
 fn a_holder_beyond_the_configured_number_of_permits_is_logged_as_a_warning() {
     let name = fresh("numbers");

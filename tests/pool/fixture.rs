@@ -163,8 +163,8 @@ pub struct QuickSection {
     pub returned: AtomicBool,
 }
 
-/// Queues three sections, of which the third runs `last`. The second section has an empty closure, so it may hand off
-/// the lock without a confirmation.
+/// Queues three sections, of which the third runs `last`. The second section has an empty closure. With group
+/// confirmation, it may therefore hand off the lock before the server has confirmed that the lock is still held.
 ///
 /// Returns the results of the second section and of the third section's thread.
 pub fn behind_a_quick_section<M, T: Send>(

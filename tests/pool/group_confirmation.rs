@@ -1,5 +1,5 @@
-//! Tests group confirmation, with which a section hands off its lock at once. A later response from the server then
-//! confirms several hand-offs together.
+//! Tests group confirmation, which lets a short section hand off its lock without querying the server first. A later
+//! response from the server then confirms several hand-offs together.
 
 use std::{
     panic,
@@ -140,8 +140,8 @@ fn a_section_that_queries_the_holder_during_the_release_is_not_lost() {
     }
 }
 
-/// If a thread times out just as the lock is handed to it, nobody takes over the lock. The sections that ran earlier
-/// must still be confirmed.
+/// If a thread times out just before the lock is handed to it, nobody takes over the lock. The sections that ran
+/// earlier must still be confirmed.
 #[test]
 fn no_section_is_lost_because_the_next_thread_times_out() {
     let (locks, name) = (with_group_confirmation(pool_without_ping(2)), lock_name("giving_up"));

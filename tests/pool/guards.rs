@@ -120,8 +120,8 @@ fn a_thread_may_wait_for_a_lock_whose_guard_it_moved_to_another_thread() {
     assert_free(name.as_str());
 }
 
-/// The main thread waits for a lock that thread `b` holds, and `b` waits for a guard that the main thread acquired.
-/// That is not a deadlock, because a third thread now owns the guard and releases it.
+/// The main thread waits for a lock that thread `b` holds, and `b` waits for the lock of a guard that the main thread
+/// acquired. That is not a deadlock, because a third thread now owns the guard and releases it.
 #[test]
 fn a_guard_moved_to_another_thread_causes_no_false_deadlock() {
     let (locks, given, other) =

@@ -34,8 +34,8 @@ fn a_thread_that_waits_uses_no_connection() {
         |_, _| connections_in_use(&locks),
     );
     assert_eq!(first.unwrap(), (1, true), "the holder's own; and another is free for the rest of the application");
-    for connections_in_use in others {
-        assert_eq!(connections_in_use.unwrap(), 1);
+    for in_use in others {
+        assert_eq!(in_use.unwrap(), 1);
     }
     assert_eq!(connections_in_use(&locks), 0);
 }
@@ -104,7 +104,8 @@ fn sections_never_overlap() {
     assert_free(name.as_str());
 }
 
-/// If the next thread were woken first, it would need a second connection or would have to wait for the checkout.
+/// If the next thread were woken while the previous section still had its connection, that thread would need a second
+/// connection or would have to wait for the checkout.
 #[test]
 fn a_connection_is_back_in_the_pool_before_the_next_thread_is_woken() {
     static LOCKS: OnceLock<(Locks, LockName)> = OnceLock::new();

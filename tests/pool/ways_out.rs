@@ -136,7 +136,7 @@ fn a_raw_transaction_open_at_a_panic_is_not_committed_by_the_next_user_of_the_po
 }
 
 /// Diesel also calls the connection's `Instrumentation` hook for the query that confirms a hand-off, so a hook can
-/// panic in the middle of one.
+/// panic in the middle of a hand-off.
 #[test]
 fn after_a_hook_panics_during_the_hand_off_the_next_thread_gets_the_lock() {
     for persistent in [false, true] {

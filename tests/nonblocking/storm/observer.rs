@@ -21,8 +21,9 @@ use testkit::world::{connect, number, process_list, wait_until};
 /// How long a session may hold a lock after its section was dropped. The server checks only once a second whether a
 /// waiting session's connection is closed, and ending the session takes a little longer.
 const MAX_HELD_AFTER_DROP: Duration = Duration::from_secs(2);
-/// A lock counts as held for too long only if it was also seen in this many samples. A busy server is slower to end a
-/// session, but it is also slower to respond to the sampling query.
+/// Roughly the number of samples that are taken during `MAX_HELD_AFTER_DROP`. A lock counts as held for too long only
+/// if it exceeds both limits. This allows for a busy server, which is slower both to end a session and to respond to
+/// the sampling query.
 const MAX_SAMPLES: u32 = 250;
 
 #[derive(QueryableByName)]
