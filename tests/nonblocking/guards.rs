@@ -10,7 +10,7 @@ use diesel_named_lock::{
 };
 use testkit::{
     backend::Db,
-    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number},
+    nonblocking::{LONG, Manager, bb8_of, begin, connect, deadpool_of, drop_once, id, number, table},
     world::{
         SOON, assert_free, assert_free_soon, fresh, hold_elsewhere, holder, is_alive, is_in_state, kill, server,
         wait_until,
@@ -97,13 +97,17 @@ async fn a_guard_whose_session_is_killed_is_lost_when_it_is_released() {
 }
 
 #[tokio::test]
-async fn a_transaction_left_open_is_reported_at_the_release() {
-    let name = fresh("left_open");
-    let mut guard = NamedLock::new(&*name).unwrap().acquire(connect().await).await.unwrap();
+async fn a_transaction_left_open_is_rolled_back_and_reported_at_the_release() {
+    let (name, mut conn) = (fresh("left_open"), connect().await);
+    let table = table(&mut conn).await;
+    let mut guard = NamedLock::new(&*name).unwrap().acquire(conn).await.unwrap();
     begin(&mut *guard).await.unwrap();
-    let error = guard.release().await.map(drop).unwrap_err().error;
+    sql_query(format!("INSERT INTO {table} VALUES (1)")).execute(&mut *guard).await.unwrap();
+    let GuardError { mut conn, error, .. } = guard.release().await.map(drop).unwrap_err();
     assert!(matches!(error, NamedLockError::TransactionLeftOpen { depth: Some(1), .. }), "{error:?}");
     assert_free(&name);
+    // Count on the session that inserted the row, because it would also see the row if its transaction were still open.
+    assert_eq!(number(&mut conn, &format!("SELECT COUNT(*) AS number FROM {table}")).await, 0);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Barrier,
+        Arc, Barrier, Mutex,
         atomic::{AtomicU32, Ordering},
     },
     thread,
@@ -113,22 +113,28 @@ fn a_guard_of_a_pool_leaves_the_other_permits_to_other_threads() {
 }
 
 #[test]
-fn shared_sections_run_concurrently_and_a_later_reader_queues_behind_a_writer() {
+fn shared_sections_run_concurrently_and_a_waiting_writer_runs_before_a_later_reader() {
     let (locks, name) = (locks(4), fresh("shared"));
     let lock = SharedLock::new(&*name).unwrap();
     let common_name = LockName::new(format!("{name}:shared")).unwrap();
     let (one, two) = (locks.acquire(&lock.shared()).unwrap(), locks.acquire(&lock.shared()).unwrap());
+    let order = Mutex::new(Vec::new());
+    let record = |who: &'static str| {
+        order.lock().unwrap().push(who);
+        Outcome::Ok(())
+    };
     thread::scope(|scope| {
-        let writer = scope.spawn(|| locks.run(&lock.exclusive().timeout(LONG), |_| Outcome::Ok(())));
+        let writer = scope.spawn(|| locks.run(&lock.exclusive().timeout(LONG), |_| record("writer")));
         let turnstile = format!("{name}:shared#wait");
         wait_until("the writer to be first in line", || holder(&turnstile).is_some());
-        let reader = scope.spawn(|| locks.run(&lock.shared().timeout(LONG), |_| Outcome::Ok(())));
+        let reader = scope.spawn(|| locks.run(&lock.shared().timeout(LONG), |_| record("reader")));
         wait_until("the reader to be in line", || locks.waiting(&common_name) == 1);
         one.release().unwrap();
         two.release().unwrap();
         writer.join().unwrap().unwrap();
         reader.join().unwrap().unwrap();
     });
+    assert_eq!(order.into_inner().unwrap(), ["writer", "reader"]);
     let outcome: Outcome<Outcome<()>> = locks.run(&lock.exclusive(), |_| Ok(locks.run(&lock.exclusive(), |_| Ok(()))));
     let nested = outcome.unwrap();
     assert!(matches!(nested, Err(NamedLockError::AlreadyHeld { .. })), "{nested:?}");
