@@ -112,9 +112,9 @@ pub fn get_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration
 /// fractional timeout inside `/*M! */`.
 fn request_lock(locking: Locking, conn: &mut Conn, name: &str, timeout: Duration) -> QueryResult<Option<i64>> {
     let millis = timeout.as_micros().div_ceil(1_000);
+    // `MAX_EXECUTION_TIME(0)` sets no limit, so a timeout of zero must not be rounded up to a whole second.
     let (seconds, whole_seconds) = (millis as f64 / 1_000.0, if millis == 0 { 0 } else { millis / 1_000 + 1 });
     let pause = if locking == Locking::NoReleaseAfterError { SLEEP_COLUMN } else { "" };
-    // For a timeout of zero, the hint is `MAX_EXECUTION_TIME(0)`, which sets no limit.
     let query = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({millis}) */ GET_LOCK(?, /*M! {seconds} + 0 * */ {whole_seconds}) AS response{pause}"
     );

@@ -1,4 +1,5 @@
-//! Checks that `KILL QUERY` alone never causes a healthy session to be killed or closed.
+//! Checks that `KILL QUERY` alone doesn't cause a healthy session to be killed or closed. The one exception is an
+//! acquire that is interrupted just as the lock is granted.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,7 +12,7 @@ use crate::{
 const SHOWN: usize = 3;
 
 /// Returns a violation for each session that killed itself or was closed by its pool, although it had no fault other
-/// than `KILL QUERY`.
+/// than `KILL QUERY`. Sessions that ended because of a panic, a dropped future or an interrupted grant are exempt.
 pub fn find_killed(history: &History) -> Vec<Violation> {
     let reports = reports_by_connection(history);
     let violation_for = |connection: u64, what: String| {

@@ -64,12 +64,12 @@ impl Outcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     pub section: SectionId,
-    /// The id of the section's session, or `None` if the id could not be queried.
+    /// The id of the section's session, or `None` if it is unknown, for example because the query for it failed.
     pub connection: Option<u64>,
     /// Whether the section used a `NamedLockPool`.
     pub via_lock_pool: bool,
     pub by_guard: bool,
-    /// The number of counters that the section has updated if it returned `Ok`.
+    /// The number of counters that the section must have updated if its outcome is `Ok`.
     pub updates: usize,
     /// `None` means that the section waits forever.
     pub timeout: Option<Duration>,

@@ -117,8 +117,8 @@ fn ours(mode: SectionMode<'_>, request: &LockRequest, work: &mut Work<'_>) -> Re
     Ok(result_of_section(&section.value, section.error.as_ref()))
 }
 
-/// Converts the result of `run_transaction`. An error from the work hides any error from the lock, so it doesn't
-/// confirm that the lock was held.
+/// Converts the result of `run_transaction`. An error from the work hides any error from the lock, so the caller can't
+/// tell in that case whether the lock was held to the end.
 pub fn result_of_transaction(outcome: &Result<(), WorkError>) -> SectionResult {
     match outcome {
         Ok(()) => SectionResult { outcome: Outcome::Ok, alone: true },

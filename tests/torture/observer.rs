@@ -98,8 +98,8 @@ impl Observer {
         sent.text += &error.map_or_else(String::new, |error| format!("{FAILED}{error}"));
     }
 
-    /// Returns whether the last statement is a checkout test that is still running or has failed, in which case it will
-    /// be retried. If the checkout times out at that point, deadpool drops the connection.
+    /// Returns whether the last statement is the ping of a checkout test, and is still running or has failed. A failed
+    /// ping is retried. If the checkout times out before the ping succeeds, deadpool drops the connection.
     fn is_in_checkout_test(&self) -> bool {
         let has_succeeded = |sent: &Sent| sent.is_finished && !sent.text.contains(FAILED);
         self.sent.back().is_some_and(|sent| sent.text.starts_with(PING) && !has_succeeded(sent))
@@ -120,8 +120,8 @@ impl Observer {
     /// For a permit, only the first statement can leave this doubt. A clear response to that statement shows which
     /// locks the session held before.
     ///
-    /// The crate must also have received a response to the query that follows the acquire. It repeats a failed query up
-    /// to [`ATTEMPTS`] times, so fewer repetitions show that the query succeeded.
+    /// This returns `true` only if the crate's follow-up query after the acquire succeeded. The crate makes up to
+    /// [`ATTEMPTS`] attempts at that query, so a smaller number of attempts shows that the last one succeeded.
     fn was_in_doubt(&self) -> bool {
         let mut sent = self.sent.iter().rev().skip_while(|sent| sent.kind.is_query());
         let Some(Sent { kind: StatementKind::GetLock | StatementKind::Enter, text, .. }) = sent.next() else {
@@ -178,8 +178,8 @@ impl Drop for Observer {
 impl Instrumentation for Observer {
     fn on_connection_event(&mut self, event: InstrumentationEvent<'_>) {
         match event {
-            // Ignore the crate's probe of the statement cache. The probe follows every failed statement, so it gives no
-            // information about the failure.
+            // Ignore the crate's probe of the statement cache. The probe can follow any kind of failure, so it doesn't
+            // help to explain why a session was killed.
             InstrumentationEvent::StartQuery { query, .. } | InstrumentationEvent::FinishQuery { query, .. }
                 if query.to_string().contains("@diesel_named_lock_probe") => {}
             InstrumentationEvent::StartQuery { query, .. } => {

@@ -50,7 +50,7 @@ pub struct PlannedFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultSet {
     None,
-    /// Only the faults that send several `KILL QUERY` statements or interrupt a grant.
+    /// Only `Burst`, `Batch` and `Grant`, which send plenty of `KILL QUERY` statements but never `KILL CONNECTION`.
     Queries,
     All,
 }

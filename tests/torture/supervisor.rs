@@ -113,7 +113,7 @@ impl Supervisor {
     }
 
     /// Pauses the workers, and waits until all sections have ended and all connections are back in their pools. Returns
-    /// `false` if the wait times out or another violation is found.
+    /// `false` if the wait times out, or if any violation is found in the meantime.
     pub fn pause(&mut self) -> bool {
         self.idle.fill(None);
         self.workers.iter_mut().for_each(|worker| worker.send_command(control::PAUSE));

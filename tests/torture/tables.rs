@@ -1,5 +1,5 @@
-//! The tables in which sections record what they do. The server assigns the row ids, so they order the rows of all
-//! processes.
+//! The tables in which sections record what they do. The server assigns the row ids, which gives the rows of all
+//! processes a single order.
 
 use diesel::{
     MysqlConnection,

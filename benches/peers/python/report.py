@@ -10,7 +10,8 @@ from pathlib import Path
 
 from machine import facts
 
-# A row is marked as noisy if its spread exceeds MAX_SPREAD, or if other processes used more than MAX_OTHERS CPUs.
+# A row is marked as noisy if its spread exceeds MAX_SPREAD, or if other processes used more than MAX_OTHERS CPUs on
+# average while its case ran.
 MAX_SPREAD = 0.25
 MAX_OTHERS = 0.1
 

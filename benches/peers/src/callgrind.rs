@@ -73,8 +73,8 @@ fn origin(object: &str, file: &str, function: &str) -> Origin {
         return Origin::CLibrary;
     }
     // Classify by source file first, because a function may contain code that was inlined from other crates. Code from
-    // the standard library is attributed to the function that contains it. In a name such as `<OurType as
-    // DieselTrait>::function`, the type decides.
+    // the standard library is attributed to the function that contains it. A trait method belongs to the crate of its
+    // type, which comes first in a name such as `<OurType as DieselTrait>::function`.
     let function = function.trim_start_matches(['<', '&']);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate's folder");
     if Path::new(file).starts_with(root.join("src")) || file.starts_with("src/") {
